@@ -106,11 +106,34 @@ fn cluster_of_two_decides_alone() {
 }
 
 #[test]
+fn old_and_new_daemons_form_a_cluster_and_remove_a_crashed_member() {
+    repeat("daemons::old_and_new", 6, async |seed| {
+        let mut world = World::new(seed, &[0]);
+        for host in 0..5 {
+            let recipe = world.random.pick(&[Recipe::Daemon, Recipe::OldDaemon]);
+            world.start(host, recipe).await;
+            world.settle(secs(20)).await;
+        }
+        world.crash(4);
+        world.run(secs(90)).await;
+        for process in 0..4 {
+            assert_eq!(
+                world[process].snapshot().state.up_members().len(),
+                4,
+                "{}",
+                world.describe()
+            );
+        }
+    });
+}
+
+#[test]
 fn running_cluster_moves_to_cluster_node_by_node_and_back() {
-    repeat("daemons::running_cluster_moves", 8, async |seed| {
-        let mut world = World::formed(seed, 5, Recipe::Daemon).await;
+    repeat("daemons::running_cluster_moves", 6, async |seed| {
+        let recipe = if seed % 3 == 0 { Recipe::OldDaemon } else { Recipe::Daemon };
+        let mut world = World::formed(seed, 5, recipe).await;
         for old in (0..5).map(|n| (n + seed as usize) % 5) {
-            if seed % 2 == 0 {
+            if seed % 3 == 1 {
                 world[old].daemon().leave(world[old].address());
                 world.run(secs(3)).await;
             }

@@ -8,6 +8,7 @@
 //! * `cluster`, `founding` and `daemons` have single scenarios, and `schedules` draws random ones.
 
 mod cluster;
+mod daemon_link;
 mod daemons;
 mod founding;
 mod log;

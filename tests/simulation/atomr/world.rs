@@ -20,6 +20,7 @@ use kit::Random;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use super::daemon_link::DaemonLink;
 use super::log::{Log, about};
 use super::secs;
 
@@ -32,6 +33,8 @@ pub(super) enum Recipe {
     Cluster(fn(ClusterBuilder) -> ClusterBuilder),
     /// atomr's daemon with `join_through`, and `down_lost_members` at 60 s.
     Daemon,
+    /// The same without the node's corrections of gossip, as on 0.1.5.
+    OldDaemon,
 }
 
 pub(super) const CLUSTER: Recipe = Recipe::Cluster(|builder| builder);
@@ -200,20 +203,25 @@ impl World {
                     configure(builder.sink(Arc::clone(&sink))).join(&self.seeds).unwrap(),
                 )
             }
-            Recipe::Daemon => {
+            Recipe::Daemon | Recipe::OldDaemon => {
                 self.has_had_daemons = true;
                 let own = AtomrAddress::from(node.address());
-                let daemon =
-                    spawn_daemon(own.clone(), Arc::new(node.clone()), bus, DaemonConfig::default());
-                let daemon = Arc::new(daemon);
-                node.start(daemon.gossip_inbox(), Arc::clone(&sink)).unwrap();
+                let link =
+                    DaemonLink { node: node.clone(), is_old: matches!(recipe, Recipe::OldDaemon) };
+                let daemon = Arc::new(spawn_daemon(
+                    own.clone(),
+                    Arc::new(link.clone()),
+                    bus,
+                    DaemonConfig::default(),
+                ));
+                link.start(&daemon, &sink, &mut tasks);
                 down_lost_members(&node, &daemon, secs(60));
                 let seed = self.members().into_iter().chain(self.running()).next();
                 match seed.map(|seed| self[seed].address()) {
                     Some(seed) => {
-                        let (node, daemon) = (node.clone(), Arc::clone(&daemon));
+                        let daemon = Arc::clone(&daemon);
                         tasks.spawn(async move {
-                            let _ = join_through(&node, &daemon, roles, &seed, secs(30)).await;
+                            let _ = join_through(&link, &daemon, roles, &seed, secs(30)).await;
                         });
                     }
                     None => daemon.join(Member::new(own, roles)),
