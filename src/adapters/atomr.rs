@@ -27,7 +27,7 @@ use crate::error::{PeerError, SendError};
 use crate::messaging::sink::TellSink;
 use crate::peer::Peer;
 use crate::telemetry::stats::{PeerState, PeerStats};
-use crate::transport::ClusterTransport;
+use crate::transport::{ClusterTransport, no_peer};
 use crate::util::tasks::Pulse;
 use crate::util::text::escape;
 use crate::wire::address::{Address, AddressError, SCHEME};
@@ -40,7 +40,7 @@ pub(super) mod filter;
 mod tests;
 pub mod upgrade;
 
-pub use actors::{RemoteActors, SelectionError, remote_sender};
+pub use actors::{ActorHandle, Ask, RemoteActors, ReplyTo, SelectionError, remote_sender};
 pub use cluster::{Cluster, ClusterBuilder, LeaveError, Removal, StartError};
 
 impl From<&Address> for AtomrAddress {
@@ -131,7 +131,7 @@ impl From<Arc<dyn atomr_cluster::RemoteMessageSink>> for TellSink {
 
 impl ClusterTransport {
     /// Sends a tell, with the parameters of `TcpClusterTransport::send_remote`. Unlike that method, this one returns an error
-    /// that holds the tell if it was not accepted.
+    /// that holds the tell if it was not accepted. A tell to the node's own address goes to its own sink.
     ///
     /// # Errors
     /// [`SendRemoteError`].
@@ -144,10 +144,15 @@ impl ClusterTransport {
         sender_path: Option<String>,
     ) -> Result<(), SendRemoteError> {
         let tell = RemoteTell { target_path, manifest, payload, sender_path };
-        match Address::try_from(target) {
-            Ok(to) => self.tell(&to, tell).map_err(|e| SendRemoteError::Send(Box::new(e))),
-            Err(error) => Err(SendRemoteError::Address { error, tell: Box::new(tell) }),
-        }
+        let to = match Address::try_from(target) {
+            Ok(to) => to,
+            Err(error) => return Err(SendRemoteError::Address { error, tell: Box::new(tell) }),
+        };
+        let sent = match self.downgrade().peer_or_self(&to) {
+            Ok(peer) => peer.tell(tell),
+            Err(error) => Err(no_peer(error, tell)),
+        };
+        sent.map_err(|error| SendRemoteError::Send(Box::new(error)))
     }
 }
 

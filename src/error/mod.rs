@@ -300,9 +300,12 @@ impl<T> SendError<T> {
         matches!(self, Self::Full { .. })
     }
 
-    #[allow(deprecated)]
     pub(crate) fn without_message(self) -> SendError<()> {
-        let message = ();
+        self.with_message(())
+    }
+
+    #[allow(deprecated)]
+    pub(crate) fn with_message<U>(self, message: U) -> SendError<U> {
         match self {
             Self::ShuttingDown(_) => SendError::ShuttingDown(message),
             Self::Quarantined(_) => SendError::Quarantined(message),

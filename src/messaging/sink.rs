@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 
 use crate::util::sync::Mutex;
 use crate::wire::address::Address;
+use crate::wire::call::Refusal;
 use crate::wire::frame::FrameError;
 use crate::wire::frame::{self, RemoteTell, RemoteTellRef};
 
@@ -41,11 +42,32 @@ pub trait RemoteMessageSink: Send + Sync + 'static {
         Ok(())
     }
 
+    /// What the node really calls. It lets the library's own sinks return a tell to its sender.
+    #[doc(hidden)]
+    fn deliver_or_return(
+        &self,
+        from: &Address,
+        tell: RemoteTellRef<'_>,
+    ) -> Result<(), Undelivered> {
+        self.try_deliver(from, tell).map_err(|text| Undelivered { refusal: Refusal::Failed, text })
+    }
+
     /// Returning `true` has the same effect as [`TellSink::blocking`]. The node calls this once, when you register the sink.
     #[deprecated(since = "0.1.1", note = "use `TellSink::blocking`")]
     fn may_block(&self) -> bool {
         false
     }
+}
+
+/// Why a sink has not handled a tell. The sender gets the tell back, unless the handler has run and [failed](Refusal::Failed).
+#[derive(Debug)]
+#[allow(
+    unreachable_pub,
+    reason = "in a hidden method, which users cannot override without the name"
+)]
+pub struct Undelivered {
+    pub(crate) refusal: Refusal,
+    pub(crate) text: String,
 }
 
 impl<F: Fn(&Address, RemoteTellRef<'_>) + Send + Sync + 'static> RemoteMessageSink for F {

@@ -11,6 +11,8 @@ pub(crate) mod dead_letters;
 pub(crate) mod flush;
 pub(crate) mod hand_over;
 pub(crate) mod handler;
+#[cfg(feature = "atomr")]
+pub(crate) mod infallible;
 mod intercept;
 pub(crate) mod read;
 pub(crate) mod received;

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::caller_link::DynCallerLink;
 use crate::error::AssociationError;
 use crate::identity::PeerIdentity;
+use crate::telemetry::event::LostReason;
 use crate::telemetry::stats::{Lost, PeerState};
 use crate::util::tasks::has_passed;
 use crate::wire::address::Incarnation;
@@ -71,8 +72,8 @@ pub(crate) struct Status {
     pub(crate) quarantined: Option<Incarnation>,
     /// The lanes that are or were stuck.
     pub(crate) stuck: BTreeMap<u8, Stuck>,
-    /// Tells that the peer's handler has failed on, per lane, until the driver reports them.
-    pub(crate) failed_tells: BTreeMap<u8, Lost>,
+    /// Tells that the peer's handler has failed on or that could not be queued, by lane and reason, until the driver reports them.
+    pub(crate) failed_tells: Vec<(u8, LostReason, Lost)>,
     /// Those of them for which no handler ran, until the driver passes them on as dead letters.
     pub(crate) returned: Vec<crate::peer::outbound::Loss>,
 }
@@ -98,11 +99,15 @@ impl Status {
         self.why_unreachable().filter(is_cause).or_else(|| self.last_error.clone())
     }
 
-    /// Leaves tells that the peer's handler has failed on for the driver to report.
-    pub(crate) fn note_failed_tells(&mut self, lane: u8, more: Lost) {
-        let failed = self.failed_tells.entry(lane).or_default();
-        failed.frames += more.frames;
-        failed.bytes += more.bytes;
+    /// Leaves lost tells for the driver to report.
+    pub(crate) fn note_failed_tells(&mut self, lane: u8, reason: LostReason, more: Lost) {
+        match self.failed_tells.iter_mut().find(|known| (known.0, known.1) == (lane, reason)) {
+            Some((.., failed)) => {
+                failed.frames += more.frames;
+                failed.bytes += more.bytes;
+            }
+            None => self.failed_tells.push((lane, reason, more)),
+        }
     }
 
     /// Removes a connection that has ended, and keeps its packet counts.

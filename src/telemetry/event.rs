@@ -266,16 +266,20 @@ pub enum LostReason {
     /// The peer's handler returned an error or panicked. Or the peer ran no handler, because it had none, could not decode the
     /// tells, or its interceptor refused them.
     HandlerFailed,
+    /// A message to an atomr actor could not be queued, and its sender cannot be handed an error. It was too large or could not be
+    /// encoded, or this node knows too many peers. [`DeadLetter::cause`](crate::DeadLetter::cause) says which.
+    Unsendable,
 }
 
 impl LostReason {
     /// All reasons, in the order of their numbers (`reason as usize`).
-    pub(crate) const ALL: [Self; 5] = [
+    pub(crate) const ALL: [Self; 6] = [
         Self::Expired,
         Self::PeerRestarted,
         Self::ShutDown,
         Self::Quarantined,
         Self::HandlerFailed,
+        Self::Unsendable,
     ];
 
     /// The reason in snake case, for labels of metrics.
@@ -286,6 +290,7 @@ impl LostReason {
             Self::ShutDown => "shut_down",
             Self::Quarantined => "quarantined",
             Self::HandlerFailed => "handler_failed",
+            Self::Unsendable => "unsendable",
         }
     }
 }

@@ -18,7 +18,7 @@ mod receiver;
 mod service;
 pub mod status;
 pub(crate) mod stream;
-mod topic;
+pub(crate) mod topic;
 mod watch;
 
 pub use error::MethodError;

@@ -360,7 +360,7 @@ fn frame<'a>(topic: &'a str, payload: &'a [u8]) -> RemoteTellRef<'a> {
 }
 
 /// Why a message was not queued.
-fn refusal(error: &SendError<()>) -> CallError {
+pub(crate) fn refusal(error: &SendError<()>) -> CallError {
     match error {
         &SendError::TooLarge { len, max, .. } => CallError::TooLarge { len, max },
         SendError::Encode { error, .. } => CallError::Encode(error.clone()),
@@ -374,7 +374,7 @@ fn refusal(error: &SendError<()>) -> CallError {
 }
 
 /// Why `peer` has not confirmed a message that was queued.
-fn unconfirmed(why: Unconfirmed, peer: &Peer) -> CallError {
+pub(crate) fn unconfirmed(why: Unconfirmed, peer: &Peer) -> CallError {
     let LostTell { reason, cause, sent } = match why {
         Unconfirmed::Lost(lost) => lost,
         Unconfirmed::Cycle(cycle) => return CallError::Cycle { cycle },
@@ -393,6 +393,9 @@ fn unconfirmed(why: Unconfirmed, peer: &Peer) -> CallError {
         LostReason::ShutDown => CallError::ShuttingDown,
         LostReason::Quarantined => {
             CallError::Unreachable { reason: AssociationError::Quarantined, sent }
+        }
+        LostReason::Unsendable => {
+            unreachable!("such a tell was never queued, so it has no receipt")
         }
     }
 }

@@ -54,9 +54,22 @@ const CREDIT: u16 = 11;
 /// [`Concurrency`](super::bidi::Concurrency) that applies between such nodes. They also read [`Codes::Numbers`].
 pub(crate) const OWN_STREAMS: u16 = 12;
 
+/// The extension of nodes that keep each death watch of an atomr actor, and respond to it reliably. So watchers need not repeat it.
+const KEEPS_WATCHES: u16 = 13;
+
 /// The extensions that say nothing, and are listed only beside a flow stream.
-pub(crate) const LATER_EXTENSIONS: [u16; 9] =
-    [PROBES, TOPICS, PACKED, SERVICES, NODE_CONTEXT, REASONS, BATCHES, EARLY_REFUSALS, CREDIT];
+pub(crate) const LATER_EXTENSIONS: [u16; 10] = [
+    PROBES,
+    TOPICS,
+    PACKED,
+    SERVICES,
+    NODE_CONTEXT,
+    REASONS,
+    BATCHES,
+    EARLY_REFUSALS,
+    CREDIT,
+    KEEPS_WATCHES,
+];
 
 /// Which of these extensions a peer has.
 #[derive(Debug, Clone, Copy)]
@@ -73,6 +86,8 @@ pub(crate) struct Extensions {
     pub(crate) early_refusals: bool,
     pub(crate) credit: bool,
     pub(crate) own_streams: bool,
+    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
+    pub(crate) keeps_watches: bool,
 }
 
 impl Extensions {
@@ -91,6 +106,7 @@ impl Extensions {
             early_refusals: has(EARLY_REFUSALS),
             credit: has(CREDIT),
             own_streams: has(OWN_STREAMS),
+            keeps_watches: has(KEEPS_WATCHES),
         }
     }
 

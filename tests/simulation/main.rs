@@ -17,7 +17,7 @@
 //! * `rows` has tests for single faults. A table there numbers them.
 //! * `schedule` makes random mixtures of faults, and `runner` runs them.
 //! * `published` and `repeat` test the simulator itself, and `turmoil` runs nodes under another one.
-//! * `atomr` has the membership of atomr clusters.
+//! * `atomr` has the membership and the actors of atomr clusters.
 //! * `visitors` are peers that die and never come back.
 //!
 //! A run that hangs ends the whole process after a minute, and prints its seed.

@@ -3,12 +3,16 @@
 //! An [`ActorRef`] to an actor on another node puts each message into the tell lane of its peer before `tell`
 //! returns, so the order is kept. The lane ignores its budgets for these messages, because `ActorRef::tell` can
 //! neither wait nor refuse.
+//!
+//! * `remote` sends, and `incoming` receives. `handle` has the references in messages, and `ask` the replies.
+//! * `watch` is the watching side of death watch, and `watchers` the watched side. `monitor` checks the nodes of both.
+//! * `sentry` and `sweeper` notice that an exposed actor has stopped.
 
 use std::any::{Any, type_name};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Once, OnceLock, Weak};
 
 use atomr_core::actor::{
     Actor, ActorPath, ActorRef, ActorSystem, Address as AtomrAddress, Context, PathElement,
@@ -19,24 +23,34 @@ use serde::de::DeserializeOwned;
 
 use crate::error::PeerError;
 use crate::messaging::sink::{RemoteMessageSink, TellSink};
+use crate::messaging::tell::dead_letters::DeadLetter;
 use crate::node_state::NodeState;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::util::sync::{Mutex, RwLock};
 use crate::util::text::escape;
 use crate::wire::address::{Address, AddressError};
+use crate::wire::frame::FrameError;
 
+mod ask;
+mod handle;
 mod incoming;
+mod monitor;
 mod remote;
 mod sentry;
 mod sweeper;
 mod watch;
+mod watchers;
 
-use incoming::{Incoming, Target};
+use ask::Asks;
+pub use ask::{Ask, ReplyTo};
+pub use handle::ActorHandle;
+use incoming::{Incoming, NoActorMessages, Target};
 pub use remote::remote_sender;
 use remote::{RemoteActor, typed};
-use sentry::{Sentry, Watcher};
+use sentry::{ExposureId, Sentry};
 use sweeper::Sweeper;
 use watch::Watches;
+use watchers::Watchers;
 
 /// The manifests of control messages between actors. `STOP`, `WATCH` and `UNWATCH` go to the actor that is stopped or
 /// watched, and `TERMINATED` goes to the watcher. All but `STOP` name the other actor as the sender. An ordinary
@@ -46,16 +60,22 @@ const WATCH: &str = "atomr/watch";
 const UNWATCH: &str = "atomr/unwatch";
 const TERMINATED: &str = "atomr/terminated";
 
+/// The manifests of the reply to an ask, and of the news that none will come.
+const REPLY: &str = "atomr/reply";
+const NO_REPLY: &str = "atomr/no-reply";
+
 /// The actors of one [`ActorSystem`] on this node, and those that they can reach on other nodes.
 ///
 /// 1. [`expose_actor`](Self::expose_actor) lets other nodes send to an actor of this node.
 /// 2. [`on_tell_sink(&remote)`](ClusterTransport::on_tell_sink) passes the node's tells to the exposed actors. Call
 ///    it after you have exposed the first actors, because messages wait until then.
-/// 3. [`actor_selection`](Self::actor_selection) gives an [`ActorRef`] to an actor of another node.
+/// 3. [`actor_selection`](Self::actor_selection) gives an [`ActorRef`] to an actor of another node. An [`ActorHandle`] can also
+///    ask, wait for capacity, and travel in messages.
 ///
 /// Messages from one actor to another arrive in order and exactly once, even across reconnects, while both processes live and
 /// no outage is longer than `retention`. `ActorRef::tell` never waits and never fails, so the queue of unsent messages is
-/// unbounded, like atomr's own mailboxes.
+/// unbounded, like atomr's own mailboxes. A message counts as handled once it is in the actor's mailbox. One that does not get
+/// there is reported like [any lost tell](ClusterTransport::on_dead_letter).
 ///
 /// Both nodes must be built from the same message types: the receiver compares the type's full name.
 ///
@@ -106,6 +126,7 @@ impl fmt::Debug for RemoteActors {
 
 /// The actor system keeps this alive, so it must not hold the system or the node.
 struct Inner {
+    this: Weak<Self>,
     own: Address,
     /// The same address, as atomr wants it.
     local_address: AtomrAddress,
@@ -113,14 +134,23 @@ struct Inner {
     node: Arc<NodeState>,
     /// By path, as in `/user/greeter`.
     exposed: RwLock<HashMap<String, Arc<Exposed>>>,
+    /// The message types of all actors that were ever exposed.
+    manifests: RwLock<HashSet<&'static str>>,
     sweeper: Sweeper,
     watches: Mutex<Watches>,
+    watchers: Mutex<Watchers>,
+    /// Starts the task that checks the nodes of both.
+    monitor: Once,
+    asks: Asks,
 }
 
 /// An actor that other nodes can reach.
 struct Exposed {
     actor: Box<dyn Target>,
-    sentry: ActorRef<Watcher>,
+    id: ExposureId,
+    sentry: ActorRef<()>,
+    /// Set before the sentry withdraws the actor and tells its watchers.
+    has_stopped: Arc<AtomicBool>,
 }
 
 impl RemoteActors {
@@ -128,14 +158,19 @@ impl RemoteActors {
     ///
     /// This does not keep the node alive.
     pub fn new(system: &ActorSystem, node: &ClusterTransport) -> Self {
-        let inner = Arc::new(Inner {
+        let inner = Arc::new_cyclic(|this| Inner {
+            this: this.clone(),
             own: node.address().clone(),
             local_address: node.address().into(),
             transport: node.downgrade(),
             node: Arc::clone(node.node()),
             exposed: RwLock::default(),
+            manifests: RwLock::default(),
             sweeper: Sweeper::default(),
             watches: Mutex::default(),
+            watchers: Mutex::default(),
+            monitor: Once::new(),
+            asks: Asks::default(),
         });
         system.set_remote_provider(Arc::clone(&inner) as Arc<dyn RemoteProvider>);
         Self { system: system.clone(), inner }
@@ -146,16 +181,17 @@ impl RemoteActors {
     /// An actor that expects replies must be exposed before it sends its request. It can expose itself in `pre_start`.
     pub fn expose_actor<M: DeserializeOwned + Send + 'static>(&self, actor: ActorRef<M>) {
         let path = actor.path().to_string_without_address();
+        self.inner.manifests.write().insert(type_name::<M>());
+        let id = ExposureId::next();
         let has_stopped = Arc::<AtomicBool>::default();
         // Without a lock, because atomr calls the application's observer.
-        match Sentry::start(&self.system, &self.inner, &actor, Arc::clone(&has_stopped)) {
+        match Sentry::start(&self.system, &self.inner, &actor, id, Arc::clone(&has_stopped)) {
             Ok(sentry) => {
-                let entry = Arc::new(Exposed { actor: Box::new(actor), sentry });
+                let entry = Arc::new(Exposed { actor: Box::new(actor), id, sentry, has_stopped });
                 self.inner.sweeper.add(Arc::clone(&entry));
                 let mut exposed = self.inner.exposed.write();
                 // The sentry removes the actor from this map when it stops.
-                let _replaced =
-                    (!has_stopped.load(Ordering::Acquire)).then(|| exposed.insert(path, entry));
+                let _replaced = (!entry.has_stopped()).then(|| exposed.insert(path, entry));
                 drop(exposed);
             }
             Err(error) => tracing::error!(%path, %error, "cannot expose this actor to other nodes"),
@@ -177,14 +213,67 @@ impl RemoteActors {
             actor.peer()?;
             return Ok(typed(Arc::new(actor)));
         }
-        let exposed = self.inner.exposed(target);
-        let actor = exposed.as_ref().and_then(|exposed| {
-            let actor: &dyn Any = &*exposed.actor;
-            actor.downcast_ref::<ActorRef<M>>()
-        });
         let not_exposed =
             || SelectionError::NotExposed { path: target.into(), message: type_name::<M>() };
-        actor.cloned().ok_or_else(not_exposed)
+        self.inner.local(target).ok_or_else(not_exposed)
+    }
+
+    /// Returns a handle to the actor at `path`, such as `akka.quic://system@host:port/user/greeter`, on this node or another. The
+    /// actor need not exist yet.
+    ///
+    /// # Errors
+    /// [`SelectionError::Address`].
+    pub fn handle_at<M>(&self, path: &str) -> Result<ActorHandle<M>, SelectionError>
+    where
+        M: Serialize + Send + 'static,
+    {
+        ActorHandle::at(&self.inner, path).map_err(SelectionError::Address)
+    }
+
+    /// Returns a handle to `actor`. If it is an actor of this node, this [exposes](Self::expose_actor) it unless it is exposed.
+    ///
+    /// # Errors
+    /// [`SelectionError::Address`] if `actor` belongs to another transport.
+    pub fn handle_of<M>(&self, actor: &ActorRef<M>) -> Result<ActorHandle<M>, SelectionError>
+    where
+        M: Serialize + DeserializeOwned + Send + 'static,
+    {
+        let path = actor.path().to_string_without_address();
+        if actor.is_remote() {
+            let address =
+                Address::try_from(&actor.path().address).map_err(SelectionError::Address)?;
+            return Ok(ActorHandle::new(&self.inner, &address, &path));
+        }
+        if !actor.is_terminated()
+            && self.inner.local::<M>(&path).is_none_or(|it| it.is_terminated())
+        {
+            self.expose_actor(actor.clone());
+        }
+        Ok(ActorHandle::new(&self.inner, &self.inner.own, &path))
+    }
+
+    /// Returns a reference for replying to the actor that sent the present message, on this node or another. `M` is the type of its
+    /// messages. Pass `ctx.sender()`.
+    ///
+    /// The sender must have sent with `tell_from`, and must be [exposed](Self::expose_actor) on its node. `None` if the message has
+    /// no sender, or one of this node that is not exposed with this type.
+    pub fn sender<M: Serialize + Send + 'static>(&self, sender: &Sender) -> Option<ActorRef<M>> {
+        match sender.local() {
+            Some(local) => self.inner.local(&local.path().to_string_without_address()),
+            None => remote_sender(sender),
+        }
+    }
+
+    /// Returns the message of a [dead letter](ClusterTransport::on_dead_letter), for example to send it to another actor. `None` if
+    /// the letter was not for an actor whose messages are of type `M`.
+    ///
+    /// # Errors
+    /// [`FrameError`], if the message was lost because it could not be encoded or was too large.
+    pub fn decode_dead_letter<M: DeserializeOwned>(
+        &self,
+        letter: &DeadLetter<'_>,
+    ) -> Option<Result<M, FrameError>> {
+        (letter.tell.manifest == type_name::<M>()).then(|| self.inner.decode(letter.tell.payload))
     }
 
     /// Watches `target`, as `ctx.watch` does for actors of the same node. atomr's own `ctx.watch` does nothing for
@@ -196,6 +285,8 @@ impl RemoteActors {
     /// * The target's process ends, is replaced, or is [quarantined](crate::Peer::quarantine).
     /// * The target's node cannot be reached for about twice the
     ///   [`idle_timeout`](crate::ConfigBuilder::idle_timeout). It may still be alive, and come back.
+    ///
+    /// As in local atomr, `on_terminated` can overtake the target's last messages.
     pub fn watch<A: Actor, M: Send + 'static>(&self, ctx: &mut Context<A>, target: &ActorRef<M>) {
         if !target.is_remote() {
             return ctx.watch(target);
@@ -217,9 +308,17 @@ impl RemoteActors {
     /// Passes tells for exposed actors to them, and all others to `sink`. Use this if the application sends tells of
     /// its own, for example through `atomr-cluster`:
     /// `node.start(daemon.gossip_inbox(), remote.or_else(sink))`.
+    ///
+    /// `sink` also gets the messages for actors that have stopped. To report one as lost, return an error from its `try_deliver`.
     pub fn or_else(&self, sink: impl Into<TellSink>) -> TellSink {
         let TellSink { sink, blocks, .. } = sink.into();
         TellSink { blocks, ..self.sink(Some(sink)) }
+    }
+
+    /// Like [`or_else`](Self::or_else), but a message for an actor that has stopped returns to its sender.
+    pub(super) fn beside(&self, sink: TellSink) -> TellSink {
+        let others = Arc::new(NoActorMessages { actors: Arc::clone(&self.inner), sink: sink.sink });
+        TellSink { blocks: sink.blocks, ..self.sink(Some(others)) }
     }
 
     fn sink(&self, others: Option<Arc<dyn RemoteMessageSink>>) -> TellSink {
@@ -262,15 +361,28 @@ fn split(path: &str) -> Result<(Address, &str), AddressError> {
     Ok((path[..end].parse()?, &path[end..]))
 }
 
+impl Exposed {
+    fn has_stopped(&self) -> bool {
+        self.has_stopped.load(Ordering::Acquire)
+    }
+}
+
 impl Inner {
+    /// The exposed actor at `path`, if its messages are of type `M`.
+    fn local<M: Send + 'static>(&self, path: &str) -> Option<ActorRef<M>> {
+        let exposed = self.exposed(path)?;
+        let actor: &dyn Any = &*exposed.actor;
+        actor.downcast_ref().cloned()
+    }
+
     fn exposed(&self, path: &str) -> Option<Arc<Exposed>> {
         self.exposed.read().get(path).cloned()
     }
 
-    /// Ends the exposure of the actor at `path`. Another actor may have taken the path already, with another sentry.
-    fn withdraw(&self, path: &str, sentry: &ActorPath) {
+    /// Ends the exposure of the actor at `path`. Another actor may have taken the path already.
+    fn withdraw(&self, path: &str, id: ExposureId) {
         let mut exposed = self.exposed.write();
-        if exposed.get(path).is_some_and(|exposed| exposed.sentry.path() == sentry) {
+        if exposed.get(path).is_some_and(|exposed| exposed.id == id) {
             exposed.remove(path);
         }
     }
@@ -287,6 +399,7 @@ impl Inner {
             peer: OnceLock::new(),
             transport: self.transport.clone(),
             node: Arc::clone(&self.node),
+            local: (*address == self.own).then(|| self.this.clone()),
         }
     }
 
@@ -319,7 +432,7 @@ impl RemoteProvider for Inner {
     }
 
     fn resolve(&self, path: &ActorPath) -> Option<Arc<dyn RemoteRef>> {
-        let address = Address::try_from(&path.address).ok()?;
+        let address = Address::try_from(&path.address).ok().filter(|it| *it != self.own)?;
         let actor = self.remote(&address, &path.to_string_without_address());
         actor.peer().is_ok().then(|| Arc::new(actor) as Arc<dyn RemoteRef>)
     }

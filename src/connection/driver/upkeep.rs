@@ -16,7 +16,7 @@ use crate::error::AssociationError;
 use crate::peer::PeerCore;
 use crate::peer::outbound::TellLane;
 use crate::peer::status::Eviction;
-use crate::telemetry::event::{Event, LostReason};
+use crate::telemetry::event::Event;
 use crate::telemetry::stats::{Lost, PeerState};
 use crate::wire::lane::Lane;
 
@@ -166,12 +166,11 @@ impl<B: Backend> Driver<B> {
         }
     }
 
-    /// Reports the tells that the peer's handler has failed on since the last time. Together, because there may be many.
+    /// Reports the tells that have failed at the peer's handler or could not be queued since the last time. Together, because there may be many.
     pub(super) fn report_failed_tells(&mut self) {
         self.return_unhandled();
         let failed = std::mem::take(&mut self.peer.status().failed_tells);
-        let reason = LostReason::HandlerFailed;
-        for (lane, Lost { frames, bytes }) in failed {
+        for (lane, reason, Lost { frames, bytes }) in failed {
             let (peer, lane) = (self.peer.address.clone(), Lane::Tell(lane));
             say!(self.log_of_tells, warn, %lane, frames, bytes, ?reason, "tells lost");
             self.node.emit(Event::TellsLost { peer, lane, frames, bytes, reason });

@@ -6,6 +6,7 @@ use super::hand_over::MAX_REASON;
 use crate::error::CallError;
 use crate::peer::PeerCore;
 use crate::peer::inbound::{Handled, Inbound, Unhandled};
+use crate::telemetry::event::LostReason;
 use crate::telemetry::stats::Lost;
 use crate::util::text::escape_truncated;
 use crate::wire::call::Refusal;
@@ -81,7 +82,7 @@ pub(crate) fn receive(peer: &PeerCore, message: Control) -> Result<(), String> {
             let (failed, returned) = (lane.ack(next)?, lane.take_returned());
             peer.lanes.advance_moves();
             if failed.frames > 0 {
-                peer.status().note_failed_tells(n, failed);
+                peer.status().note_failed_tells(n, LostReason::HandlerFailed, failed);
             }
             if !returned.is_empty() {
                 peer.status().returned.extend(returned);

@@ -39,7 +39,8 @@ pub struct DeadLetter<'a> {
     pub reason: LostReason,
     /// Why the peer ran no handler: [`Refused`](CallError::Refused) with the interceptor's reason,
     /// [`NoHandler`](CallError::NoHandler), or [`QuestionRefused`](CallError::QuestionRefused) if it could not decode the
-    /// message. A peer on version 0.1.2 reports no cause.
+    /// message. A peer on version 0.1.2 reports no cause. For a message to an atomr actor, this also says why it could not be
+    /// queued.
     pub cause: Option<&'a CallError>,
     /// Whether the tell was sent over a connection. If so, the peer may have handled it, unless
     /// [`is_unhandled`](Self::is_unhandled) returns `true`.

@@ -96,15 +96,7 @@ impl Peer {
         let mut until = vec![0; self.0.lanes.len()];
         until[lane] = self.0.lanes[lane].positions().1;
         Ok(async move {
-            let settled = pin!(async {
-                loop {
-                    let progress = peer.0.lanes[lane].progress.notified();
-                    match receipt.get() {
-                        Some(result) => return result.clone(),
-                        None => progress.await,
-                    }
-                }
-            });
+            let settled = pin!(async { receipt.wait().await.clone() });
             let result = peer.unless_cycle(settled, || Goal::Flush(until.clone())).await;
             result.map_err(Unconfirmed::Cycle)?.map_err(Unconfirmed::Lost)
         })

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::received::Received;
 use crate::error::CallError;
-use crate::messaging::sink::RemoteMessageSink;
+use crate::messaging::sink::{RemoteMessageSink, Undelivered};
 use crate::payload::context::{CallContext, NodeContext};
 use crate::peer::Peer;
 use crate::peer::inbound::Taken;
@@ -294,12 +294,12 @@ impl HandOver {
                 let Ok(tell) = decoder.decode(frame) else { return false };
                 self.len = PREFIX + frame.len();
                 self.at += self.len;
-                match sink.try_deliver(self.from.address(), tell) {
+                match sink.deliver_or_return(self.from.address(), tell) {
                     Ok(()) => {
                         self.taken.handled(std::mem::take(&mut self.len));
                         self.passed += 1;
                     }
-                    Err(error) => self.handled(Some(error)),
+                    Err(undelivered) => self.undelivered(undelivered),
                 }
             }
             true
@@ -314,6 +314,13 @@ impl HandOver {
         }
         self.taken.publish();
         more.unwrap_or(true)
+    }
+
+    fn undelivered(&mut self, Undelivered { refusal, text }: Undelivered) {
+        if refusal != Refusal::Failed {
+            self.taken.return_next(refusal, &text.chars().take(MAX_REASON).collect::<String>());
+        }
+        self.handled(Some(text));
     }
 
     pub(super) fn has_had_its_turn(&self) -> bool {

@@ -51,16 +51,6 @@ impl Peer {
         self.0.pushed(pushed, ())
     }
 
-    /// Sends a tell even if the budgets are used up, for a caller that can neither wait nor take it back.
-    #[cfg(feature = "atomr")]
-    pub(crate) fn send_over_budget(&self, tell: &RemoteTellRef<'_>) -> Result<(), SendError<()>> {
-        let pushed = self
-            .0
-            .lanes
-            .push(tell, |lane, routed| lane.push_over_budget(routed, tell.encoded_len()));
-        self.0.pushed(pushed, ())
-    }
-
     /// Like [`tell`](Self::tell), but applies backpressure: it waits while a budget is exhausted, or while the tell's lane has
     /// 1 MiB of unsent tells. Prefer [`Topic::tell_when_ready`](crate::Topic::tell_when_ready), unless you bring your own
     /// encoding.

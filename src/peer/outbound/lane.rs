@@ -82,9 +82,19 @@ impl TellLane {
     pub(crate) fn push_over_budget(
         &self,
         tell: &impl Claim,
-        len: usize,
+        receipt: Option<&Receipt>,
     ) -> Result<Pushed, Refused> {
-        self.try_push(tell, len, None, None, None)
+        self.try_push(tell, tell.tell().encoded_len(), None, None, receipt)
+    }
+
+    /// Counts tells as accepted and lost that such a caller could not queue.
+    #[cfg(feature = "atomr")]
+    pub(crate) fn count_unqueued(&self, loss: &Loss) {
+        let totals = &mut self.queue.lock().totals;
+        totals.unqueued_frames += loss.frames;
+        totals.accepted_bytes += loss.bytes;
+        totals.lost[loss.reason as usize].frames += loss.frames;
+        totals.lost[loss.reason as usize].bytes += loss.bytes;
     }
 
     /// Queues a tell, unless `ahead` bytes or more are unsent, or a budget is used up. If `ahead` is `None`, neither

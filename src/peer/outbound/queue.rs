@@ -83,6 +83,8 @@ pub(super) struct Queue {
 #[derive(Debug, Default)]
 pub(super) struct Totals {
     pub(super) accepted_bytes: u64,
+    /// Tells that count as accepted and lost, but got no sequence number.
+    pub(super) unqueued_frames: u64,
     pub(super) acked_frames: u64,
     pub(super) acked_bytes: u64,
     pub(super) lost: [Lost; LostReason::ALL.len()],
@@ -169,7 +171,7 @@ impl Queue {
         let in_flight_bytes: usize =
             self.chunks.range(..taken).map(|chunk| chunk.bytes.len()).sum();
         LaneStats {
-            accepted_frames: self.next,
+            accepted_frames: self.next + self.totals.unqueued_frames,
             accepted_bytes: self.totals.accepted_bytes,
             acknowledged_frames: self.totals.acked_frames,
             acknowledged_bytes: self.totals.acked_bytes,

@@ -1,13 +1,15 @@
 //! What became of single tells, for the senders that ask.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+
+use tokio::sync::SetOnce;
 
 use super::Cause;
 use crate::telemetry::event::LostReason;
 
 /// Set when its tell is acknowledged or lost.
-pub(crate) type Receipt = Arc<OnceLock<Result<(), LostTell>>>;
+pub(crate) type Receipt = Arc<SetOnce<Result<(), LostTell>>>;
 
 #[derive(Debug, Clone)]
 pub(crate) struct LostTell {

@@ -1,18 +1,23 @@
-//! The membership of atomr clusters, with `Cluster` and with atomr's daemon.
+//! atomr clusters: their membership, with `Cluster` and with atomr's daemon, and their actors.
 //!
 //! ```text
 //! CLUSTER_QUIC_FIRST_SEED=1000 CLUSTER_QUIC_SEEDS=500 cargo test --all-features --test simulation atomr::schedules::generated
 //! ```
 //!
 //! * `world` starts nodes, and checks what must hold at every moment. `log` has what each node has published.
-//! * `cluster`, `founding` and `daemons` have single scenarios, and `schedules` draws random ones.
+//! * `cluster`, `founding` and `daemons` have single scenarios of membership, and `actors`, `asks` and `watches` those of actors.
+//! * `schedules` draws random scenarios, in which actors run a `workload`.
 
+mod actors;
+mod asks;
 mod cluster;
 mod daemon_link;
 mod daemons;
 mod founding;
 mod log;
 mod schedules;
+mod watches;
+mod workload;
 mod world;
 
 use std::time::Duration;

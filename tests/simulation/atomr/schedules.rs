@@ -1,4 +1,5 @@
-//! Random schedules of joins, leaves, crashes, restarts, pauses and partitions, beside a backlog of tells.
+//! Random schedules of joins, leaves, crashes, restarts, pauses and partitions, beside a backlog of tells and a
+//! [workload](super::workload) of actors.
 //!
 //! [`World`] checks removals and events throughout. A supervisor restarts each process that is removed. Half of the schedules spare a
 //! majority of the hosts and the links between them. The others spare nothing, so the whole cluster may end and be founded again.
@@ -14,6 +15,7 @@ use kit::{Random, seeds};
 use tokio::time::Instant;
 
 use super::secs;
+use super::workload;
 use super::world::{CLUSTER, Recipe, World, address};
 
 const SEED_HOSTS: [usize; 2] = [0, 1];
@@ -116,6 +118,7 @@ struct Run {
     /// The hosts that wait for their process to leave before they start the next.
     pending_starts: BTreeSet<usize>,
     leaving: BTreeSet<usize>,
+    hosts: usize,
 }
 
 impl Run {
@@ -129,6 +132,9 @@ impl Run {
             return;
         }
         let process = self.world.start_now(host, self.recipe).await;
+        if matches!(self.recipe, Recipe::Cluster(_)) {
+            workload::start(&mut self.world, process, self.hosts);
+        }
         if host == self.backlog.0 {
             let (node, to) = (self.world[process].node.clone(), address(self.backlog.1));
             self.world.processes[process].tasks.spawn(async move {
@@ -214,6 +220,7 @@ impl Run {
 
 async fn run(seed: u64, recipe: Recipe) {
     let schedule = Schedule::new(seed);
+    workload::reset();
     let mut world = World::on(seed, schedule.link.clone(), &SEED_HOSTS);
     world.checks_daemons = true;
     // The simulation applies faults only to addresses that it knows.
@@ -232,6 +239,7 @@ async fn run(seed: u64, recipe: Recipe) {
         faulty: BTreeSet::new(),
         pending_starts: BTreeSet::new(),
         leaving: BTreeSet::new(),
+        hosts: schedule.hosts,
     };
     for host in 0..schedule.first {
         run.start(host).await;
@@ -243,12 +251,14 @@ async fn run(seed: u64, recipe: Recipe) {
         run.run_until(begin + *at, schedule.spared).await;
         run.apply(action).await;
     }
+    workload::stop_sending();
     run.run_until(Instant::now() + secs(60), schedule.spared).await;
     let (world, running) = (&run.world, run.world.running());
     assert!(world.agree(&running), "the members disagree\n{}", world.describe());
     let oldest = BTreeSet::from_iter(running.iter().map(|process| world[*process].oldest()));
     assert_eq!(oldest.len(), 1, "{}", world.describe());
     assert!(world[oldest.first().unwrap().unwrap()].cluster().is_oldest());
+    workload::check(&mut run.world, schedule.spared).await;
 }
 
 #[test]

@@ -47,6 +47,7 @@ enum Engine {
 pub(super) struct Process {
     pub(super) host: usize,
     pub(super) node: ClusterTransport,
+    pub(super) system: ActorSystem,
     pub(super) sink: Arc<RecordingSink>,
     pub(super) tasks: JoinSet<()>,
     /// When it crashed or shut down.
@@ -195,9 +196,9 @@ impl World {
         let roles = vec![number.to_string()];
         let sink = RecordingSink::new();
         let mut tasks = JoinSet::new();
+        let system = ActorSystem::create("sys", Default::default()).await.unwrap();
         let engine = match recipe {
             Recipe::Cluster(configure) => {
-                let system = ActorSystem::create("sys", Default::default()).await.unwrap();
                 let builder = Cluster::builder(&system, &node).roles(roles).events(bus);
                 Engine::Cluster(
                     configure(builder.sink(Arc::clone(&sink))).join(&self.seeds).unwrap(),
@@ -232,6 +233,7 @@ impl World {
         self.processes.push(Process {
             host,
             node,
+            system,
             sink,
             tasks,
             ended: None,

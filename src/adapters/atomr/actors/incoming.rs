@@ -6,33 +6,46 @@ use std::sync::Arc;
 use atomr_core::actor::{ActorRef, Sender, UntypedActorRef};
 use serde::de::DeserializeOwned;
 
-use super::sentry::Watcher;
-use super::{Inner, STOP, TERMINATED, UNWATCH, WATCH};
-use crate::messaging::sink::RemoteMessageSink;
+use super::{Inner, NO_REPLY, REPLY, STOP, TERMINATED, UNWATCH, WATCH};
+use crate::messaging::sink::{RemoteMessageSink, Undelivered};
 use crate::wire::address::Address;
-use crate::wire::codec;
+use crate::wire::call::Refusal;
 use crate::wire::frame::RemoteTellRef;
 
 /// The greatest length of a sender's path in bytes. A message holds a copy of it, in parts.
-const MAX_PATH: usize = 4096;
+pub(super) const MAX_PATH: usize = 4096;
 
 /// Takes an actor's messages from the wire, whatever their type.
 pub(super) trait Target: Any + Send + Sync {
-    fn deliver(&self, tell: &RemoteTellRef<'_>, sender: Sender) -> Result<(), String>;
+    fn deliver(
+        &self,
+        actors: &Inner,
+        tell: &RemoteTellRef<'_>,
+        sender: Sender,
+    ) -> Result<(), Undelivered>;
     fn untyped(&self) -> UntypedActorRef;
     fn has_ended(&self) -> bool;
 }
 
 impl<M: DeserializeOwned + Send + 'static> Target for ActorRef<M> {
-    fn deliver(&self, tell: &RemoteTellRef<'_>, sender: Sender) -> Result<(), String> {
+    fn deliver(
+        &self,
+        actors: &Inner,
+        tell: &RemoteTellRef<'_>,
+        sender: Sender,
+    ) -> Result<(), Undelivered> {
         if tell.manifest != type_name::<M>() {
             let (path, takes, got) = (tell.target_path, type_name::<M>(), tell.manifest);
-            return Err(format!("the actor {path} expects `{takes}`, but received `{got}`"));
+            return Err(undecodable(format!(
+                "the actor {path} expects `{takes}`, but received `{got}`"
+            )));
         }
         if self.is_terminated() {
-            return Err(format!("the actor {} has stopped", tell.target_path));
+            return Err(no_receiver(format!("the actor {} has stopped", tell.target_path)));
         }
-        self.tell_from(codec::decode(tell.payload).map_err(|error| error.to_string())?, sender);
+        let message =
+            actors.decode(tell.payload).map_err(|error| undecodable(error.to_string()))?;
+        self.tell_from(message, sender);
         Ok(())
     }
 
@@ -45,6 +58,18 @@ impl<M: DeserializeOwned + Send + 'static> Target for ActorRef<M> {
     }
 }
 
+pub(super) fn no_receiver(text: String) -> Undelivered {
+    Undelivered { refusal: Refusal::NoHandler, text }
+}
+
+fn not_exposed(path: &str) -> Undelivered {
+    no_receiver(format!("no actor is exposed at {path}"))
+}
+
+pub(super) fn undecodable(text: String) -> Undelivered {
+    Undelivered { refusal: Refusal::Undecodable, text }
+}
+
 /// The node's sink: it passes tells to the exposed actors, and the rest to the application's own sink.
 pub(super) struct Incoming {
     pub(super) actors: Arc<Inner>,
@@ -53,44 +78,77 @@ pub(super) struct Incoming {
 
 impl RemoteMessageSink for Incoming {
     fn deliver(&self, from: &Address, tell: RemoteTellRef<'_>) {
-        let _ = self.try_deliver(from, tell);
+        let _ = self.deliver_or_return(from, tell);
     }
 
-    fn try_deliver(&self, from: &Address, tell: RemoteTellRef<'_>) -> Result<(), String> {
-        let (actors, path) = (&self.actors, tell.target_path);
-        if tell.sender_path.is_some_and(|sender| sender.len() > MAX_PATH) {
-            return Err("the sender's path is too long".into());
+    fn deliver_or_return(
+        &self,
+        from: &Address,
+        tell: RemoteTellRef<'_>,
+    ) -> Result<(), Undelivered> {
+        self.actors.receive(from, tell, self.others.as_deref())
+    }
+}
+
+/// The application's sink, without the messages of types that exposed actors take.
+pub(super) struct NoActorMessages {
+    pub(super) actors: Arc<Inner>,
+    pub(super) sink: Arc<dyn RemoteMessageSink>,
+}
+
+impl RemoteMessageSink for NoActorMessages {
+    fn deliver(&self, from: &Address, tell: RemoteTellRef<'_>) {
+        let _ = self.deliver_or_return(from, tell);
+    }
+
+    fn deliver_or_return(
+        &self,
+        from: &Address,
+        tell: RemoteTellRef<'_>,
+    ) -> Result<(), Undelivered> {
+        if self.actors.manifests.read().contains(tell.manifest) {
+            return Err(not_exposed(tell.target_path));
         }
-        let exposed = actors.exposed(path);
-        match (tell.manifest, tell.sender_path, exposed) {
+        self.sink.deliver_or_return(from, tell)
+    }
+}
+
+impl Inner {
+    /// `others` gets the tells that are for no exposed actor.
+    pub(super) fn receive(
+        &self,
+        from: &Address,
+        tell: RemoteTellRef<'_>,
+        others: Option<&dyn RemoteMessageSink>,
+    ) -> Result<(), Undelivered> {
+        let path = tell.target_path;
+        if tell.sender_path.is_some_and(|sender| sender.len() > MAX_PATH) {
+            return Err(undecodable("the sender's path is too long".into()));
+        }
+        match (tell.manifest, tell.sender_path, self.exposed(path)) {
+            (REPLY | NO_REPLY, ..) => self.on_reply(&tell)?,
             (STOP, _, exposed) => {
                 if let Some(exposed) = exposed {
                     exposed.actor.untyped().stop();
                 }
             }
-            (TERMINATED, Some(actor), _) => actors.terminated(from, actor, path),
-            (WATCH | UNWATCH, Some(watcher), Some(exposed)) => exposed.sentry.tell(Watcher {
-                node: from.clone(),
-                path: watcher.into(),
-                watches: tell.manifest == WATCH,
-            }),
-            (WATCH, Some(watcher), None) => {
-                // Within the budgets, unlike what actors send: the peer chooses how often it asks, and asks again.
-                let (target_path, sender_path) = (watcher, Some(path));
-                let (manifest, payload) = (TERMINATED, &[][..]);
-                let answer = RemoteTellRef { target_path, manifest, payload, sender_path };
-                if let Ok(peer) = actors.remote(from, watcher).peer() {
-                    let _ = peer.send(&answer);
+            (TERMINATED, Some(actor), _) => self.terminated(from, actor, path),
+            (WATCH, Some(watcher), exposed) => {
+                if !exposed.is_some_and(|exposed| self.add_watcher(&exposed, from, watcher)) {
+                    self.remote(from, watcher).notify(TERMINATED, path);
                 }
+            }
+            (UNWATCH, Some(watcher), Some(exposed)) => {
+                self.remove_watcher(exposed.id, from, watcher)
             }
             (UNWATCH, ..) => {}
             (_, sender, Some(exposed)) => {
-                let sender = sender.map_or(Sender::None, |sender| actors.sender(from, sender));
-                exposed.actor.deliver(&tell, sender)?;
+                let sender = sender.map_or(Sender::None, |sender| self.sender(from, sender));
+                exposed.actor.deliver(self, &tell, sender)?;
             }
-            (_, _, None) => match &self.others {
-                Some(others) => others.try_deliver(from, tell)?,
-                None => return Err(format!("no actor is exposed at {path}")),
+            (_, _, None) => match others {
+                Some(others) => others.deliver_or_return(from, tell)?,
+                None => return Err(not_exposed(path)),
             },
         }
         Ok(())

@@ -2,7 +2,7 @@
 
 use std::any::type_name;
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use atomr_core::actor::{
     ActorPath, ActorRef, RemoteRef, RemoteSystemMsg, Sender, SerializedMessage,
@@ -10,20 +10,27 @@ use atomr_core::actor::{
 use bytes::BytesMut;
 use serde::Serialize;
 
-use super::{STOP, TERMINATED, UNWATCH, WATCH};
-use crate::error::{PeerError, SendError};
+use super::{Inner, STOP, TERMINATED, UNWATCH, WATCH};
+use crate::error::{CallError, PeerError, SendError};
+use crate::messaging::sink::Undelivered;
+use crate::messaging::tell::infallible::unqueued;
 use crate::node_state::NodeState;
 use crate::peer::Peer;
+use crate::peer::outbound::{Loss, Receipt};
+use crate::telemetry::event::{Event, LostReason};
 use crate::transport::{WeakTransport, no_peer};
+use crate::typed::topic::refusal;
 use crate::util::text::escape;
 use crate::wire::address::Address;
 use crate::wire::codec;
-use crate::wire::frame::RemoteTellRef;
+use crate::wire::frame::{FrameError, MAX_FRAME, RemoteTellRef};
+use crate::wire::lane::Lane;
 
 /// Returns a handle for answering the actor that sent the present message, if it is on another node. `M` is the type
 /// of its messages. Pass `ctx.sender()`.
 ///
 /// The sender must have sent with `tell_from`, and must be [exposed](super::RemoteActors::expose_actor) on its node.
+/// Prefer [`RemoteActors::sender`](super::RemoteActors::sender), which also answers actors of this node.
 pub fn remote_sender<M: Serialize + Send + 'static>(sender: &Sender) -> Option<ActorRef<M>> {
     match sender {
         Sender::Remote { handle, .. } => Some(typed(Arc::clone(handle))),
@@ -31,7 +38,7 @@ pub fn remote_sender<M: Serialize + Send + 'static>(sender: &Sender) -> Option<A
     }
 }
 
-/// An actor on another node.
+/// An actor that is reached by its path: on another node, or through an [`ActorHandle`](super::ActorHandle) on this one.
 pub(super) struct RemoteActor {
     pub(super) path: ActorPath,
     /// The path without the address.
@@ -42,6 +49,8 @@ pub(super) struct RemoteActor {
     pub(super) peer: OnceLock<Peer>,
     pub(super) transport: WeakTransport,
     pub(super) node: Arc<NodeState>,
+    /// Set if the actor is on this node.
+    pub(super) local: Option<Weak<Inner>>,
 }
 
 impl fmt::Debug for RemoteActor {
@@ -53,16 +62,18 @@ impl fmt::Debug for RemoteActor {
 /// Marks a message that could not be encoded. Its payload is the error's text.
 const NOT_ENCODED: u32 = u32::MAX;
 
+/// Marks a message that is too large. Its payload is its length, in native byte order.
+const TOO_LARGE: u32 = u32::MAX - 1;
+
 /// atomr's number for bincode.
 const BINCODE: u32 = 1;
 
 /// Gives `actor` the type of its messages.
 pub(super) fn typed<M: Serialize + Send + 'static>(actor: Arc<dyn RemoteRef>) -> ActorRef<M> {
     let serialize = |message: M, sender: Option<ActorPath>| {
-        let mut payload = BytesMut::new();
-        let encoded = codec::encode(&message, &mut payload);
-        let (serializer_id, payload) = match encoded {
-            Ok(()) => (BINCODE, payload.into()),
+        let (serializer_id, payload) = match encode(&message) {
+            Ok(payload) => (BINCODE, payload),
+            Err(FrameError::TooLarge { len, .. }) => (TOO_LARGE, len.to_ne_bytes().into()),
             Err(error) => (NOT_ENCODED, error.to_string().into_bytes()),
         };
         SerializedMessage { serializer_id, manifest: type_name::<M>().into(), payload, sender }
@@ -70,37 +81,96 @@ pub(super) fn typed<M: Serialize + Send + 'static>(actor: Arc<dyn RemoteRef>) ->
     ActorRef::from_remote(actor, Arc::new(serialize))
 }
 
+pub(super) fn encode<M: Serialize>(message: &M) -> Result<Vec<u8>, FrameError> {
+    let mut payload = BytesMut::new();
+    codec::encode(message, &mut payload)?;
+    Ok(payload.into())
+}
+
 impl RemoteActor {
     pub(super) fn peer(&self) -> Result<&Peer, PeerError> {
         if let Some(peer) = self.peer.get() {
             return Ok(peer);
         }
-        let transport = self.transport.upgrade().ok_or(PeerError::ShuttingDown)?;
-        let peer = transport.peer(&self.address)?;
+        let peer = self.transport.peer_or_self(&self.address)?;
         Ok(self.peer.get_or_init(|| peer))
     }
 
-    fn send(
-        &self,
-        manifest: &str,
-        payload: &[u8],
-        sender_path: Option<&str>,
-    ) -> Result<(), SendError<()>> {
-        let tell = RemoteTellRef { target_path: &self.target, manifest, payload, sender_path };
-        self.peer().map_err(|error| no_peer(error, ()))?.send_over_budget(&tell)
+    pub(super) fn tell<'a>(&'a self, manifest: &'a str, payload: &'a [u8]) -> RemoteTellRef<'a> {
+        RemoteTellRef { target_path: &self.target, manifest, payload, sender_path: None }
     }
 
-    /// Sends one of the manifests that are no message, about the actor at the path `other`.
-    pub(super) fn notify(&self, manifest: &str, other: Option<&str>) {
-        match self.send(manifest, &[], other) {
-            // A node that ends needs no death watch.
-            Ok(()) | Err(SendError::ShuttingDown(())) => {}
-            Err(error) => self.not_sent(manifest, &error),
+    /// Sends a message, or reports it as lost and returns why. `receipt` is set later, unless the actor is on this node.
+    pub(super) fn send(
+        &self,
+        tell: &RemoteTellRef<'_>,
+        receipt: Option<&Receipt>,
+    ) -> Result<(), CallError> {
+        // Straight into the mailbox, which keeps the order with what is sent through the actor's own reference.
+        if let Some(actors) = self.local.as_ref().and_then(Weak::upgrade) {
+            return actors.receive(&actors.own, *tell, None).map_err(
+                |Undelivered { refusal, text }| {
+                    self.report(tell, LostReason::HandlerFailed, CallError::refused(refusal, text))
+                },
+            );
+        }
+        self.queue(tell, receipt).map_err(|error| match error {
+            SendError::Quarantined(()) => {
+                self.report(tell, LostReason::Quarantined, refusal(&error))
+            }
+            SendError::ShuttingDown(()) => self.report(tell, LostReason::ShutDown, refusal(&error)),
+            SendError::Peer { error, .. } => {
+                self.report(tell, LostReason::Unsendable, error.into())
+            }
+            _ => self.report(tell, LostReason::Unsendable, refusal(&error)),
+        })
+    }
+
+    fn queue(
+        &self,
+        tell: &RemoteTellRef<'_>,
+        receipt: Option<&Receipt>,
+    ) -> Result<(), SendError<()>> {
+        self.peer().map_err(|error| no_peer(error, ()))?.send_over_budget(tell, receipt)
+    }
+
+    /// Reports a message as lost that has no payload because of `error`, and returns that as its cause.
+    pub(super) fn report_unencoded(&self, manifest: &str, error: FrameError) -> CallError {
+        self.report(&self.tell(manifest, &[]), LostReason::Unsendable, CallError::unsendable(error))
+    }
+
+    fn report(&self, tell: &RemoteTellRef<'_>, reason: LostReason, cause: CallError) -> CallError {
+        self.log_not_sent(tell.manifest, &cause);
+        let loss = unqueued(tell, reason, cause.clone());
+        match self.peer() {
+            Ok(peer) if self.node.is_running() => peer.report_unqueued(tell, loss),
+            _ => self.report_without_driver(loss),
+        }
+        cause
+    }
+
+    /// Without a peer, or during a shutdown, no task would report the loss.
+    fn report_without_driver(&self, loss: Loss) {
+        let Loss { frames, bytes, reason, .. } = loss;
+        let peer = self.address.clone();
+        self.node.emit(Event::TellsLost { peer, lane: Lane::Tell(0), frames, bytes, reason });
+        if let Some(transport) = self.transport.upgrade() {
+            transport.registry().dead_letters.push(&self.address, [loss].into_iter());
         }
     }
 
-    /// Logs that a message is lost, because `ActorRef::tell` returns no error.
-    fn not_sent(&self, message: &str, error: &dyn fmt::Display) {
+    /// Sends a manifest of death watch, about the actor at the path `other`.
+    pub(super) fn notify(&self, manifest: &str, other: &str) {
+        match self
+            .queue(&RemoteTellRef { sender_path: Some(other), ..self.tell(manifest, &[]) }, None)
+        {
+            // An ended association needs no death watch.
+            Ok(()) | Err(SendError::ShuttingDown(()) | SendError::Quarantined(())) => {}
+            Err(error) => self.log_not_sent(manifest, &error),
+        }
+    }
+
+    fn log_not_sent(&self, message: &str, error: &dyn fmt::Display) {
         if self.node.may_log(std::time::Instant::now()) {
             let (path, error) = (escape(&self.path.to_string()), escape(&error.to_string()));
             tracing::warn!(target = %path, message, %error, "message to an actor not sent");
@@ -115,23 +185,36 @@ impl RemoteRef for RemoteActor {
 
     fn tell_serialized(&self, message: SerializedMessage) {
         let SerializedMessage { serializer_id, manifest, payload, sender } = message;
-        if serializer_id == NOT_ENCODED {
-            return self.not_sent(&manifest, &String::from_utf8_lossy(&payload));
-        }
-        let sender = sender.as_ref().map(path_for_others);
-        if let Err(error) = self.send(&manifest, &payload, sender.as_deref()) {
-            self.not_sent(&manifest, &error);
-        }
+        let error = match serializer_id {
+            NOT_ENCODED => FrameError::Encode(String::from_utf8_lossy(&payload).into()),
+            TOO_LARGE => {
+                let len = payload.try_into().map_or(usize::MAX, usize::from_ne_bytes);
+                FrameError::TooLarge { len, max: MAX_FRAME }
+            }
+            _ => {
+                let sender = sender.as_ref().map(path_for_others);
+                let tell = RemoteTellRef {
+                    sender_path: sender.as_deref(),
+                    ..self.tell(&manifest, &payload)
+                };
+                let _reported = self.send(&tell, None);
+                return;
+            }
+        };
+        self.report_unencoded(&manifest, error);
     }
 
     fn tell_system(&self, message: RemoteSystemMsg) {
         let (manifest, other) = match &message {
-            RemoteSystemMsg::Stop => (STOP, None),
-            RemoteSystemMsg::Watch { watcher } => (WATCH, Some(watcher)),
-            RemoteSystemMsg::Unwatch { watcher } => (UNWATCH, Some(watcher)),
-            RemoteSystemMsg::Terminated { actor } => (TERMINATED, Some(actor)),
+            RemoteSystemMsg::Stop => {
+                let _reported = self.send(&self.tell(STOP, &[]), None);
+                return;
+            }
+            RemoteSystemMsg::Watch { watcher } => (WATCH, watcher),
+            RemoteSystemMsg::Unwatch { watcher } => (UNWATCH, watcher),
+            RemoteSystemMsg::Terminated { actor } => (TERMINATED, actor),
         };
-        self.notify(manifest, other.map(path_for_others).as_deref());
+        self.notify(manifest, &path_for_others(other));
     }
 }
 

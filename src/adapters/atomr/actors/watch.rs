@@ -1,42 +1,37 @@
-//! Death watch: which actors of other nodes are watched by actors of this node.
+//! The watching side of death watch: which actors of other nodes are watched by actors of this node.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use atomr_core::actor::{ActorPath, ActorRef, UntypedActorRef};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::{Inner, RemoteActor, SelectionError, UNWATCH, WATCH};
 use crate::adapters::atomr::lost_peer;
 use crate::error::AssociationError;
 use crate::telemetry::event::Event;
 use crate::telemetry::stats::PeerState;
-use crate::transport::{ClusterTransport, Events};
-use crate::util::tasks::Pulse;
+use crate::transport::ClusterTransport;
 use crate::wire::address::{Address, Incarnation};
 
-#[derive(Default)]
-pub(super) struct Watches {
-    nodes: HashMap<Address, WatchedNode>,
-    /// Whether the task runs that looks after the nodes.
-    looked_after: bool,
-}
+/// atomr does not say when a watcher stops. So each check of a node looks at this many of its watches, and at two more for each new one.
+const SWEPT_WATCHES: usize = 1024;
+
+pub(super) type Watches = HashMap<Address, WatchedNode>;
+
+/// The paths of the watched actor and of the watcher, without addresses.
+type Paths = (String, String);
 
 #[derive(Default)]
-struct WatchedNode {
+pub(super) struct WatchedNode {
     /// Since when the node cannot be reached.
     lost: Option<Instant>,
-    /// By the paths of the watched actor and of the watcher, without addresses.
-    watches: HashMap<(String, String), Watch>,
-}
-
-impl WatchedNode {
-    fn is_connected_with(&mut self, process: Incarnation) {
-        for watch in self.watches.values_mut() {
-            watch.process.get_or_insert(process);
-        }
-    }
+    /// The number of the association over which all watches were requested.
+    association: u64,
+    watches: BTreeMap<Paths, Watch>,
+    /// Where the search for stopped watchers goes on, and how many watches were added since the last one.
+    swept_to: Paths,
+    added: usize,
 }
 
 struct Watch {
@@ -47,14 +42,51 @@ struct Watch {
     process: Option<Incarnation>,
 }
 
-impl Watch {
-    fn request(&self) {
-        self.target.notify(WATCH, Some(&self.watcher.path().to_string_without_address()));
+/// A node's present connection.
+struct Connection {
+    process: Incarnation,
+    association: u64,
+    keeps_watches: bool,
+}
+
+impl WatchedNode {
+    fn is_connected_with(&mut self, process: Incarnation) {
+        for watch in self.watches.values_mut() {
+            watch.process.get_or_insert(process);
+        }
     }
 
-    /// Whether the actor was in a process before `next`.
-    fn is_before(&self, next: Incarnation) -> bool {
-        self.process.is_some_and(|process| process < next)
+    fn remove_stopped_watchers(&mut self) {
+        let count = SWEPT_WATCHES + 2 * std::mem::take(&mut self.added);
+        let mut rest = self.watches.range(std::mem::take(&mut self.swept_to)..);
+        let stopped = rest.by_ref().take(count).filter(|(_, watch)| (watch.watcher_has_stopped)());
+        let stopped = Vec::from_iter(stopped.map(|(paths, _)| paths.clone()));
+        self.swept_to = rest.next().map(|(paths, _)| paths.clone()).unwrap_or_default();
+        for paths in stopped {
+            if let Some(watch) = self.watches.remove(&paths) {
+                watch.target.notify(UNWATCH, &paths.1);
+            }
+        }
+    }
+
+    fn request(&self, count: usize) {
+        for ((_, watcher), watch) in self.watches.iter().take(count) {
+            watch.target.notify(WATCH, watcher);
+        }
+    }
+
+    fn take(&mut self, has_ended: impl Fn(&Watch) -> bool) -> Vec<Watch> {
+        let (ended, rest): (BTreeMap<_, _>, _) =
+            std::mem::take(&mut self.watches).into_iter().partition(|(_, watch)| has_ended(watch));
+        self.watches = rest;
+        ended.into_values().collect()
+    }
+}
+
+impl Watch {
+    /// Whether the actor was in another process than the `present` one.
+    fn has_outlived(&self, present: Incarnation) -> bool {
+        self.process.is_some_and(|process| process != present)
     }
 
     fn terminated(self) {
@@ -65,35 +97,32 @@ impl Watch {
 
 impl Inner {
     pub(super) fn watch<M: Send + 'static>(
-        self: &Arc<Self>,
+        &self,
         watcher: &ActorRef<M>,
         target: &ActorPath,
     ) -> Result<(), SelectionError> {
         let address = Address::try_from(&target.address).map_err(SelectionError::Address)?;
         let target = self.remote(&address, &target.to_string_without_address());
-        target.peer()?;
+        let associations = target.peer()?.0.status().associations;
+        self.start_monitor();
+        let connection = self.connection(&address);
         let paths = (target.target.clone(), watcher.path().to_string_without_address());
+        let mut nodes = self.watches.lock();
+        target.notify(WATCH, &paths.1);
+        let association = associations + u64::from(connection.is_none());
+        let node =
+            nodes.entry(address).or_insert(WatchedNode { association, ..Default::default() });
+        // An actor that watches again still wants to hear of the actor that was there before.
+        let before = node.watches.get(&paths).and_then(|before| before.process);
         let typed = watcher.clone();
         let watch = Watch {
             watcher: watcher.as_untyped(),
             watcher_has_stopped: Box::new(move || typed.is_terminated()),
             target,
-            process: self.transport.upgrade().and_then(|node| connected(&node, &address)),
+            process: before.or(connection.map(|connection| connection.process)),
         };
-        let mut watched = self.watches.lock();
-        if !watched.looked_after
-            && let Some(transport) = self.transport.upgrade()
-        {
-            watched.looked_after = true;
-            let patience = self.node.config.idle_timeout;
-            let task = look_after(Arc::downgrade(self), transport.events(), patience);
-            self.node.runtime.spawn(task);
-        }
-        watch.request();
-        let watches = &mut watched.nodes.entry(address).or_default().watches;
-        // An actor that watches again still wants to hear of the actor that was there before.
-        let before = watches.get(&paths).and_then(|before| before.process);
-        watches.insert(paths, Watch { process: before.or(watch.process), ..watch });
+        node.watches.insert(paths, watch);
+        node.added += 1;
         Ok(())
     }
 
@@ -102,7 +131,7 @@ impl Inner {
         let watcher = watcher.to_string_without_address();
         let paths = (target.to_string_without_address(), watcher);
         if let Some(watch) = self.remove(&address, &paths) {
-            watch.target.notify(UNWATCH, Some(&paths.1));
+            watch.target.notify(UNWATCH, &paths.1);
         }
     }
 
@@ -113,111 +142,101 @@ impl Inner {
         }
     }
 
-    fn remove(&self, node: &Address, paths: &(String, String)) -> Option<Watch> {
-        let mut watched = self.watches.lock();
-        let of_node = watched.nodes.get_mut(node)?;
+    fn remove(&self, node: &Address, paths: &Paths) -> Option<Watch> {
+        let mut nodes = self.watches.lock();
+        let of_node = nodes.get_mut(node)?;
         let watch = of_node.watches.remove(paths);
         if of_node.watches.is_empty() {
-            watched.nodes.remove(node);
+            nodes.remove(node);
         }
         watch
     }
 
-    /// Processes of `node` have ended, and their actors with them: those whose watches fulfil `ended`.
-    fn processes_have_ended(&self, node: &Address, ended: impl Fn(&Watch) -> bool) {
-        let mut watched = self.watches.lock();
-        let Some(of_node) = watched.nodes.get_mut(node) else { return };
-        let ended: Vec<_> = of_node.watches.extract_if(|_, watch| ended(watch)).collect();
+    /// Processes of `node` have ended, and their actors with them: those whose watches fulfil `has_ended`.
+    fn processes_have_ended(&self, node: &Address, has_ended: impl Fn(&Watch) -> bool) {
+        let mut nodes = self.watches.lock();
+        let Some(of_node) = nodes.get_mut(node) else { return };
+        let ended = of_node.take(has_ended);
         if of_node.watches.is_empty() {
-            watched.nodes.remove(node);
+            nodes.remove(node);
         }
-        drop(watched);
-        ended.into_iter().for_each(|(_, watch)| watch.terminated());
+        drop(nodes);
+        ended.into_iter().for_each(Watch::terminated);
     }
 
-    /// Treats a node as dead if it could not be reached for `patience`. Repeats the watch requests to the other nodes,
-    /// except those that are being dialled. This keeps connections open or reopens them, so that a dead node is noticed.
-    /// `gap`: how long this process stood still since the last check.
-    fn check(&self, patience: Duration, gap: Duration) {
-        let Some(transport) = self.transport.upgrade() else { return };
-        let mut dead = Vec::new();
-        let mut watched = self.watches.lock();
-        for (address, node) in &mut watched.nodes {
-            node.watches.retain(|(_, watcher), watch| {
-                let stopped = (watch.watcher_has_stopped)();
-                if stopped {
-                    watch.target.notify(UNWATCH, Some(watcher));
-                }
-                !stopped
-            });
-            let lost = lost_peer(&transport, address);
+    /// Treats a node as dead if it could not be reached for `idle_timeout`. Repeats a request to each other node, which keeps its
+    /// connection open or reopens it, so that its death is noticed. `pause`: how long this process was paused since the last check.
+    pub(super) fn check_watched_nodes(&self, transport: &ClusterTransport, pause: Duration) {
+        let mut ended = Vec::new();
+        let mut nodes = self.watches.lock();
+        for (address, node) in nodes.iter_mut() {
+            node.remove_stopped_watchers();
+            if *address == self.own {
+                continue;
+            }
+            let lost = lost_peer(transport, address);
             node.lost =
-                lost.as_ref().map(|_| node.lost.map_or_else(Instant::now, |since| since + gap));
-            if node.lost.is_some_and(|since| since.elapsed() >= patience) {
-                dead.push((address.clone(), None));
+                lost.as_ref().map(|_| node.lost.map_or_else(Instant::now, |since| since + pause));
+            if node.lost.is_some_and(|since| since.elapsed() >= self.node.config.idle_timeout) {
+                ended.append(&mut node.take(|_| true));
                 continue;
             }
-            let present = connected(&transport, address);
-            if let Some(present) = present {
-                // Most often events have said so before. But they may be missed.
-                node.is_connected_with(present);
-                dead.push((address.clone(), Some(present)));
-            }
-            if lost.is_none_or(|peer| peer.state != PeerState::Connecting) {
-                node.watches.values().for_each(Watch::request);
+            match self.connection(address) {
+                Some(it) if it.keeps_watches && it.association == node.association => {
+                    node.request(1)
+                }
+                // After a reconnect, the other node may have forgotten the watches. One of 0.1.5 or earlier may do so at any time.
+                Some(Connection { process, association, .. }) => {
+                    node.association = association;
+                    // Most often events have said so before. But they may be missed.
+                    ended.append(&mut node.take(|watch| watch.has_outlived(process)));
+                    node.is_connected_with(process);
+                    node.request(usize::MAX);
+                }
+                None if lost.is_some_and(|peer| peer.state == PeerState::Connecting) => {}
+                None => node.request(1),
             }
         }
-        watched.nodes.retain(|_, node| !node.watches.is_empty());
-        drop(watched);
-        for (node, present) in &dead {
-            self.processes_have_ended(node, |watch| {
-                present.is_none_or(|next| watch.is_before(next))
-            });
-        }
+        nodes.retain(|_, node| !node.watches.is_empty());
+        drop(nodes);
+        ended.into_iter().for_each(Watch::terminated);
     }
-}
 
-/// The process of a node that is connected.
-fn connected(transport: &ClusterTransport, node: &Address) -> Option<Incarnation> {
-    let peer = transport.peer_stats(node)?;
-    peer.incarnation.filter(|_| peer.state == PeerState::Connected)
-}
-
-/// Ends with the node, or with the last user of `actors`.
-async fn look_after(actors: Weak<Inner>, mut events: Events, patience: Duration) {
-    let (mut check, mut pulse) = (Instant::now() + patience / 4, Pulse::new());
-    loop {
-        let event = tokio::select! {
-            event = events.recv() => event,
-            () = sleep_until(check) => {
-                let Some(actors) = actors.upgrade() else { return };
-                actors.check(patience, pulse.beat(patience / 4));
-                check = Instant::now() + patience / 4;
-                continue;
-            }
-        };
-        let Some(actors) = actors.upgrade() else { return };
+    pub(super) fn on_event(&self, event: Event) {
         match event {
-            None => return,
-            Some(Event::PeerRestarted { peer, old, new }) => {
-                let has_ended = |watch: &Watch| watch.process == Some(old) || watch.is_before(new);
-                actors.processes_have_ended(&peer, has_ended);
+            Event::PeerRestarted { peer, old, new } => {
+                let has_ended =
+                    |watch: &Watch| watch.process.is_some_and(|it| it == old || it < new);
+                self.processes_have_ended(&peer, has_ended);
             }
-            Some(Event::PeerUp { peer, incarnation, .. }) => {
-                if let Some(node) = actors.watches.lock().nodes.get_mut(&peer) {
+            Event::PeerUp { peer, incarnation, .. } => {
+                if let Some(node) = self.watches.lock().get_mut(&peer) {
                     node.is_connected_with(incarnation);
                 }
             }
-            Some(Event::PeerDown { peer, reason: AssociationError::Goodbye }) => {
+            Event::PeerDown { peer, reason: AssociationError::Goodbye } => {
                 // The next process may be there already, and an actor of it may be watched.
-                let present = actors.transport.upgrade().and_then(|node| connected(&node, &peer));
+                let present = self.connection(&peer).map(|connection| connection.process);
                 let has_left = |watch: &Watch| watch.process.is_some() && watch.process != present;
-                actors.processes_have_ended(&peer, has_left);
+                self.processes_have_ended(&peer, has_left);
             }
-            Some(Event::PeerQuarantined { peer, .. }) => {
-                actors.processes_have_ended(&peer, |_| true);
+            Event::PeerQuarantined { peer, .. } => self.processes_have_ended(&peer, |_| true),
+            // The next check then looks at each watch.
+            Event::Missed { .. } => {
+                self.watches.lock().values_mut().for_each(|it| it.association = 0)
             }
-            Some(_) => {}
+            _ => {}
         }
+    }
+
+    fn connection(&self, node: &Address) -> Option<Connection> {
+        let peer = self.transport.upgrade()?.registry().get(node)?;
+        let status = peer.status();
+        let link = status.link.as_ref().filter(|_| status.state == Some(PeerState::Connected))?;
+        Some(Connection {
+            process: status.incarnation?,
+            association: status.associations,
+            keeps_watches: link.extensions().keeps_watches,
+        })
     }
 }

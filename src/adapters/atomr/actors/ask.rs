@@ -1,0 +1,291 @@
+//! Asks: a message carries a [`ReplyTo`], and the reply is a tell to the asking node.
+
+use std::any::type_name;
+use std::collections::HashMap;
+use std::fmt;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, BytesMut};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use tokio::sync::oneshot;
+use tokio::time::sleep_until;
+
+use super::handle::{ActorHandle, receiver};
+use super::incoming::{no_receiver, undecodable};
+use super::remote::{RemoteActor, encode};
+use super::{Inner, NO_REPLY, REPLY};
+use crate::error::{AssociationError, CallError};
+use crate::messaging::sink::Undelivered;
+use crate::messaging::tell::flush::Unconfirmed;
+use crate::peer::outbound::Receipt;
+use crate::typed::topic::unconfirmed;
+use crate::util::sync::Mutex;
+use crate::util::tasks::{BoxFuture, after};
+use crate::util::text::{MAX_ERROR_BYTES, escape_truncated};
+use crate::wire::address::{Address, Incarnation};
+use crate::wire::codec;
+use crate::wire::frame::{self, RemoteTellRef};
+
+/// The target path of all replies.
+const REPLY_PATH: &str = "/temp/ask";
+
+/// The encoded reply, or why none will come.
+type Reply = Result<Vec<u8>, String>;
+
+/// The asks of this node that wait for their reply, by their number.
+#[derive(Default)]
+pub(super) struct Asks(Mutex<HashMap<u64, oneshot::Sender<Reply>>>);
+
+/// Names an ask. It has the asking process, so that a restarted node takes no reply to its predecessor.
+#[derive(Debug, Serialize, Deserialize)]
+struct AskId {
+    node: Address,
+    process: Incarnation,
+    number: u64,
+}
+
+/// The right to reply to an [ask](ActorHandle::ask) with an `R`. It can be kept for later, and forwarded in a message to an actor on
+/// any node. If it is dropped instead, the ask fails at once.
+#[must_use = "dropping it fails the ask"]
+pub struct ReplyTo<R> {
+    ask: AskId,
+    actors: Arc<Inner>,
+    /// Whether it was used, or encoded for another actor.
+    is_spent: AtomicBool,
+    reply: PhantomData<fn(R)>,
+}
+
+impl<R> ReplyTo<R> {
+    fn new(ask: AskId, actors: Arc<Inner>) -> Self {
+        Self { ask, actors, is_spent: AtomicBool::new(false), reply: PhantomData }
+    }
+
+    /// Sends the reply. Like `ActorRef::tell`, this never waits. A reply that is lost or comes too late is reported as a lost tell.
+    pub fn send(self, reply: R)
+    where
+        R: Serialize,
+    {
+        let asker = self.actors.remote(&self.ask.node, REPLY_PATH);
+        let mut payload = self.header();
+        let encoded = codec::encode(&reply, &mut payload);
+        let tell = asker.tell(REPLY, &payload);
+        match encoded.and_then(|()| frame::check_len(tell.encoded_len())) {
+            Ok(_) => _ = asker.send(&tell, None),
+            Err(error) => {
+                self.refuse(&format!("the reply cannot be sent: {error}"));
+                asker.report_unencoded(REPLY, error);
+            }
+        }
+        self.is_spent.store(true, Ordering::Relaxed);
+    }
+
+    /// Begins the payload of a reply.
+    fn header(&self) -> BytesMut {
+        let mut header = BytesMut::new();
+        header.put_u64(self.ask.process.0);
+        header.put_u64(self.ask.number);
+        header
+    }
+
+    /// Tells the asker that no reply will come.
+    fn refuse(&self, reason: &str) {
+        let mut payload = self.header();
+        payload.put_slice(reason.as_bytes());
+        let asker = self.actors.remote(&self.ask.node, REPLY_PATH);
+        let tell = asker.tell(NO_REPLY, &payload);
+        // A member could name any number of nodes. If this is not sent, the ask fails at its deadline.
+        if self.ask.node == self.actors.own {
+            let _ = self.actors.on_reply(&tell);
+        } else if self.actors.transport.upgrade().is_some_and(|it| it.has_room_for(&self.ask.node))
+        {
+            let _ = asker.peer().map(|peer| peer.send_over_budget(&tell, None));
+        }
+    }
+}
+
+impl<R> Drop for ReplyTo<R> {
+    fn drop(&mut self) {
+        if !*self.is_spent.get_mut() {
+            self.refuse("the `ReplyTo` was dropped without a reply");
+        }
+    }
+}
+
+impl<R> fmt::Debug for ReplyTo<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ReplyTo({})", self.ask.node)
+    }
+}
+
+impl<R> Serialize for ReplyTo<R> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.is_spent.store(true, Ordering::Relaxed);
+        self.ask.serialize(serializer)
+    }
+}
+
+/// Works only in a message to an actor, in a reply, and in [`decode_dead_letter`](super::RemoteActors::decode_dead_letter).
+impl<'de, R> Deserialize<'de> for ReplyTo<R> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(Self::new(AskId::deserialize(deserializer)?, receiver()?))
+    }
+}
+
+/// The future of [`ActorHandle::ask`]. Dropping it abandons the reply, but does not take the message back.
+#[must_use = "the message is sent, but nobody gets the reply"]
+pub struct Ask<R>(BoxFuture<'static, Result<R, CallError>>);
+
+impl<R> Future for Ask<R> {
+    type Output = Result<R, CallError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        self.0.as_mut().poll(cx)
+    }
+}
+
+impl<R> fmt::Debug for Ask<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Ask")
+    }
+}
+
+/// An ask's entry among the [`Asks`], which it removes when it is dropped.
+struct Pending {
+    actors: Arc<Inner>,
+    number: u64,
+    reply: oneshot::Receiver<Reply>,
+}
+
+impl Pending {
+    fn new(actors: &Arc<Inner>) -> Self {
+        // Unique in the process, because a node may have several `RemoteActors` one after the other.
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let (sender, reply) = oneshot::channel();
+        actors.asks.0.lock().insert(number, sender);
+        Self { actors: Arc::clone(actors), number, reply }
+    }
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        let mut asks = self.actors.asks.0.lock();
+        asks.remove(&self.number);
+        if asks.len() < asks.capacity() / 8 {
+            asks.shrink_to_fit();
+        }
+    }
+}
+
+impl<M: Serialize + Send + 'static> ActorHandle<M> {
+    /// Sends the message that `message` makes from a [`ReplyTo`], and returns a future for the reply. It works inside and outside an
+    /// actor. The node's tells must go to its [`RemoteActors`](super::RemoteActors), as they do in a [`Cluster`](crate::atomr::Cluster).
+    ///
+    /// The message is sent before this returns, so it keeps its order among the caller's tells to the actor.
+    ///
+    /// # Errors
+    /// The future fails at once in the first five cases, and otherwise after `timeout`. [`CallError::is_unhandled`] says whether
+    /// it is safe to ask again.
+    ///
+    /// | error | cause |
+    /// |---|---|
+    /// | [`NoHandler`](CallError::NoHandler), [`QuestionRefused`](CallError::QuestionRefused) | No actor is exposed at the path, or its messages have another type. |
+    /// | [`Encode`](CallError::Encode), [`TooLarge`](CallError::TooLarge), [`Decode`](CallError::Decode) | The message cannot be sent, or the reply cannot be read. |
+    /// | [`Failed`](CallError::Failed) | The `ReplyTo` was dropped, for example because the actor stopped or panicked. Or the reply cannot be sent. |
+    /// | [`ConnectionLost`](CallError::ConnectionLost), [`ShuttingDown`](CallError::ShuttingDown) | The actor's node has restarted, or this node is shutting down. |
+    /// | [`Unreachable`](CallError::Unreachable) | The actor's node has shut down, or was downed and removed. After `timeout`: it cannot be reached. |
+    /// | [`DeadlinePassed`](CallError::DeadlinePassed) | No reply has come. |
+    pub fn ask<R>(&self, message: impl FnOnce(ReplyTo<R>) -> M, timeout: Duration) -> Ask<R>
+    where
+        R: DeserializeOwned + Send + 'static,
+    {
+        let deadline = after(timeout);
+        let mut pending = Pending::new(&self.actors);
+        let node = &self.actors.node;
+        let id =
+            AskId { node: node.address.clone(), process: node.incarnation, number: pending.number };
+        let message = message(ReplyTo::new(id, Arc::clone(&self.actors)));
+        let actor = Arc::clone(&self.actor);
+        let receipt = Receipt::default();
+        let sent = match encode(&message) {
+            Ok(payload) => actor.send(&actor.tell(type_name::<M>(), &payload), Some(&receipt)),
+            Err(error) => Err(actor.report_unencoded(type_name::<M>(), error)),
+        };
+        Ask(Box::pin(async move {
+            sent?;
+            // All of it, so that its entry lives as long as this future.
+            let pending = &mut pending;
+            tokio::select! {
+                biased;
+                Ok(reply) = &mut pending.reply => {
+                    let reply = reply.map_err(CallError::Failed)?;
+                    pending.actors.decode(&reply).map_err(|error| CallError::Decode(error.to_string()))
+                }
+                error = failure(&actor, &receipt) => Err(error),
+                _ = actor.node.closing() => Err(CallError::ConnectionLost(AssociationError::ShuttingDown)),
+                () = sleep_until(deadline) => Err(timed_out(&actor)),
+            }
+        }))
+    }
+}
+
+/// Waits until the message is lost, or the process that has received it is gone.
+async fn failure(actor: &RemoteActor, receipt: &Receipt) -> CallError {
+    let Some(peer) = actor.peer.get().filter(|_| actor.local.is_none()) else {
+        return std::future::pending().await;
+    };
+    if let Err(lost) = receipt.wait().await {
+        let cause = lost.cause.as_deref().cloned();
+        return cause.unwrap_or_else(|| unconfirmed(Unconfirmed::Lost(lost.clone()), peer));
+    }
+    let process = peer.0.status().incarnation;
+    loop {
+        let changed = peer.0.changed.notified();
+        {
+            let status = peer.0.status();
+            match status.why_unreachable() {
+                _ if status.incarnation != process => {
+                    return CallError::ConnectionLost(AssociationError::Reset);
+                }
+                Some(reason @ (AssociationError::Quarantined | AssociationError::Goodbye)) => {
+                    return CallError::Unreachable { reason, sent: true };
+                }
+                _ => {}
+            }
+        }
+        changed.await;
+    }
+}
+
+fn timed_out(actor: &RemoteActor) -> CallError {
+    match actor.peer.get().and_then(|peer| peer.0.why_last_unreachable()) {
+        // A message that is still queued may yet be delivered.
+        Some(reason) => CallError::Unreachable { reason, sent: true },
+        None => CallError::DeadlinePassed,
+    }
+}
+
+impl Inner {
+    /// Takes a tell with the manifest `REPLY` or `NO_REPLY`.
+    pub(super) fn on_reply(&self, tell: &RemoteTellRef<'_>) -> Result<(), Undelivered> {
+        let mut payload = tell.payload;
+        let (Ok(process), Ok(number)) = (payload.try_get_u64(), payload.try_get_u64()) else {
+            return Err(undecodable("a reply names no ask".into()));
+        };
+        let is_for_us = Incarnation(process) == self.node.incarnation;
+        let ask = if is_for_us { self.asks.0.lock().remove(&number) } else { None };
+        if tell.manifest == NO_REPLY {
+            let reason = escape_truncated(&String::from_utf8_lossy(payload), MAX_ERROR_BYTES);
+            let _ = ask.map(|ask| ask.send(Err(reason)));
+            return Ok(());
+        }
+        let sent = ask.and_then(|ask| ask.send(Ok(payload.into())).ok());
+        sent.ok_or_else(|| no_receiver("the ask has ended before its reply came".into()))
+    }
+}

@@ -1,0 +1,185 @@
+//! [`ActorHandle`]: a typed reference to an actor that can travel in messages.
+
+use std::any::type_name;
+use std::fmt;
+use std::hash::{Hash, Hasher};
+use std::ops::Deref;
+use std::sync::Arc;
+
+use atomr_core::actor::ActorRef;
+use serde::de::{DeserializeOwned, Error};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use tokio::task::coop;
+
+use super::incoming::MAX_PATH;
+use super::remote::{RemoteActor, encode, typed};
+use super::{Inner, split};
+use crate::error::SendError;
+use crate::peer::outbound::Refused;
+use crate::peer::shared::refusal;
+use crate::transport::no_peer;
+use crate::wire::address::{Address, AddressError};
+use crate::wire::codec;
+use crate::wire::frame::FrameError;
+
+tokio::task_local! {
+    /// The node for which a message is being decoded. The handles in the message send through it.
+    static RECEIVER: Arc<Inner>;
+}
+
+impl Inner {
+    /// Decodes a message that may hold handles.
+    pub(super) fn decode<M: DeserializeOwned>(&self, payload: &[u8]) -> Result<M, FrameError> {
+        let this = self.this.upgrade().expect("`self` is alive");
+        RECEIVER.sync_scope(this, || codec::decode(payload))
+    }
+}
+
+/// The node for which a handle is being decoded.
+pub(super) fn receiver<E: Error>() -> Result<Arc<Inner>, E> {
+    let outside =
+        "an `ActorHandle` or `ReplyTo` can only be in a message to an actor, or in its reply";
+    RECEIVER.try_with(Arc::clone).map_err(|_| E::custom(outside))
+}
+
+/// A typed reference to an actor on any node; made by [`handle_at`](super::RemoteActors::handle_at) or
+/// [`handle_of`](super::RemoteActors::handle_of). Put it into a message, and the receiver can tell, [ask](Self::ask) and
+/// [watch](super::RemoteActors::watch) that actor.
+///
+/// It dereferences to an [`ActorRef`], which has `tell`, `tell_from` and `stop`. It names a path, so it also reaches a later actor
+/// that is exposed there. It works in the same way for an actor of this node: messages are encoded, and lost ones are reported.
+///
+/// ```
+/// use std::time::Duration;
+/// use atomr_core::prelude::{Actor, ActorSystem, Context, Props, async_trait};
+/// use cluster_quic::atomr::{ActorHandle, RemoteActors, ReplyTo};
+/// # use cluster_quic::{ClusterTransport, Config, InProcessNetwork};
+///
+/// #[derive(serde::Serialize, serde::Deserialize)]
+/// enum Message {
+///     Add(u64),
+///     Get(ReplyTo<u64>),
+/// }
+///
+/// struct Counter(u64);
+///
+/// #[async_trait]
+/// impl Actor for Counter {
+///     type Msg = Message;
+///
+///     async fn handle(&mut self, _: &mut Context<Self>, message: Message) {
+///         match message {
+///             Message::Add(n) => self.0 += n,
+///             Message::Get(reply) => reply.send(self.0),
+///         }
+///     }
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let node = ClusterTransport::in_process(Config::builder("demo").build()?, &InProcessNetwork::new(), "a")?;
+/// # let system = ActorSystem::create("demo", Default::default()).await?;
+/// # let actors = RemoteActors::new(&system, &node);
+/// let counter: ActorHandle<Message> = actors.handle_of(&system.actor_of(Props::create(|| Counter(0)), "counter")?)?;
+/// counter.tell(Message::Add(2));
+/// assert_eq!(counter.ask(Message::Get, Duration::from_secs(5)).await?, 2);
+/// # Ok(())
+/// # }
+/// ```
+#[doc(alias("reference", "ActorRef"))]
+pub struct ActorHandle<M: Send + 'static> {
+    typed: ActorRef<M>,
+    pub(super) actor: Arc<RemoteActor>,
+    pub(super) actors: Arc<Inner>,
+}
+
+impl<M: Serialize + Send + 'static> ActorHandle<M> {
+    pub(super) fn new(actors: &Arc<Inner>, address: &Address, path: &str) -> Self {
+        let actor = Arc::new(actors.remote(address, path));
+        Self { typed: typed(Arc::<RemoteActor>::clone(&actor)), actor, actors: Arc::clone(actors) }
+    }
+
+    pub(super) fn at(actors: &Arc<Inner>, path: &str) -> Result<Self, AddressError> {
+        split(path).map(|(address, path)| Self::new(actors, &address, path))
+    }
+
+    /// Like `tell`, but applies backpressure, as [`Peer::tell_when_ready`](crate::Peer::tell_when_ready) does. So a flood to a
+    /// slow link stays within [`lane_budget`](crate::ConfigBuilder::lane_budget). It does not wait for a slow actor, because
+    /// atomr's mailboxes have no limit.
+    ///
+    /// Cancel-safe: if you drop the future before it completes, the message was not sent.
+    ///
+    /// # Errors
+    /// The errors of `Peer::tell_when_ready`, and [`Encode`](SendError::Encode). All of them hand the message back.
+    pub async fn tell_when_ready(&self, message: M) -> Result<(), SendError<M>> {
+        let payload = match encode(&message) {
+            Ok(payload) => payload,
+            Err(error) => return Err(refusal(Refused::Frame(error), message)),
+        };
+        let tell = self.actor.tell(type_name::<M>(), &payload);
+        if self.actor.local.is_some() {
+            coop::consume_budget().await;
+            let _reported = self.actor.send(&tell, None);
+            return Ok(());
+        }
+        match self.actor.peer() {
+            Ok(peer) => {
+                peer.tell_when_ready(tell).await.map_err(|error| error.with_message(message))
+            }
+            Err(error) => Err(no_peer(error, message)),
+        }
+    }
+}
+
+impl<M: Send + 'static> Deref for ActorHandle<M> {
+    type Target = ActorRef<M>;
+
+    fn deref(&self) -> &ActorRef<M> {
+        &self.typed
+    }
+}
+
+impl<M: Send + 'static> Clone for ActorHandle<M> {
+    fn clone(&self) -> Self {
+        let Self { typed, actor, actors } = self;
+        Self { typed: typed.clone(), actor: Arc::clone(actor), actors: Arc::clone(actors) }
+    }
+}
+
+impl<M: Send + 'static> fmt::Debug for ActorHandle<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ActorHandle").field(&self.path().to_string()).finish()
+    }
+}
+
+/// Two handles are equal if they have the same path.
+impl<M: Send + 'static> PartialEq for ActorHandle<M> {
+    fn eq(&self, other: &Self) -> bool {
+        self.path() == other.path()
+    }
+}
+
+impl<M: Send + 'static> Eq for ActorHandle<M> {}
+
+impl<M: Send + 'static> Hash for ActorHandle<M> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.path().hash(state);
+    }
+}
+
+impl<M: Send + 'static> Serialize for ActorHandle<M> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&format!("{}{}", self.actor.address, self.actor.target))
+    }
+}
+
+/// Works only in a message to an actor, in a reply, and in [`decode_dead_letter`](super::RemoteActors::decode_dead_letter).
+impl<'de, M: Serialize + Send + 'static> Deserialize<'de> for ActorHandle<M> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let path = String::deserialize(deserializer)?;
+        if path.len() > MAX_PATH {
+            return Err(D::Error::custom("an actor's path is too long"));
+        }
+        Self::at(&receiver()?, &path).map_err(D::Error::custom)
+    }
+}

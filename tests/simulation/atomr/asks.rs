@@ -1,0 +1,164 @@
+//! Asks: their order, their errors, and the process that gets the reply.
+
+use std::time::Duration;
+
+use cluster_quic::atomr::ReplyTo;
+use cluster_quic::simulation::Link;
+use cluster_quic::{AssociationError, CallError, LostReason};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use super::actors::{Node, nodes};
+use super::secs;
+use super::world::{CLUSTER, World, address};
+
+const LONG: Duration = secs(600);
+
+#[derive(Debug, Serialize, Deserialize)]
+enum Counter {
+    Add,
+    Get(ReplyTo<u64>),
+}
+
+type Question = ReplyTo<String>;
+
+#[tokio::test(start_paused = true)]
+async fn ask_keeps_its_order_among_tells_on_any_node() {
+    let (_simulation, nodes) = nodes::<2>(Link::new().loss(0.05)).await;
+    for (host, node) in nodes.iter().enumerate() {
+        let count = std::sync::atomic::AtomicU64::new(0);
+        node.spawn("counter", move |_, message| match message {
+            Counter::Add => _ = count.fetch_add(1, std::sync::atomic::Ordering::Relaxed),
+            Counter::Get(reply) => reply.send(count.load(std::sync::atomic::Ordering::Relaxed)),
+        });
+        // The tells go through atomr's own reference.
+        let path = format!("{}/user/counter", address(host));
+        let counter = nodes[0].actors.actor_selection(&path).unwrap();
+        let handle = nodes[0].actors.handle_of(&counter).unwrap();
+        let asks = Vec::from_iter((0..1000).map(|_| {
+            let ask = handle.ask(Counter::Get, LONG);
+            counter.tell(Counter::Add);
+            ask
+        }));
+        for (n, ask) in asks.into_iter().enumerate().rev() {
+            assert_eq!(ask.await, Ok(n as u64));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn third_node_replies_to_a_forwarded_ask() {
+    let (_simulation, [a, b, c]) = nodes(Link::new()).await;
+    let next = b.handle::<Question>(2, "last");
+    b.spawn("first", move |_, reply| next.tell(reply));
+    c.spawn("last", |_, reply: Question| reply.send("from c".into()));
+    assert_eq!(a.handle(1, "first").ask(|reply: Question| reply, LONG).await.unwrap(), "from c");
+}
+
+#[tokio::test(start_paused = true)]
+async fn ask_fails_at_once_with_its_cause_on_any_node() {
+    let (_simulation, nodes) = nodes::<2>(Link::new()).await;
+    let begin = Instant::now();
+    for (host, node) in nodes.iter().enumerate() {
+        node.spawn("drops", |_, reply: Question| drop(reply));
+        node.spawn("talks", |_, reply: Question| reply.send("x".repeat(17 << 20)));
+        node.spawn("numbers", |_, _: u64| {});
+        let ask = async |name| {
+            nodes[0].handle(host, name).ask(|it: Question| it, LONG).await.unwrap_err()
+        };
+        assert_eq!(ask("nobody").await, CallError::NoHandler);
+        assert!(matches!(ask("numbers").await, CallError::QuestionRefused(_)));
+        assert!(ask("drops").await.to_string().contains("dropped without a reply"));
+        assert!(ask("talks").await.to_string().contains("the reply cannot be sent"));
+        let large =
+            nodes[0].handle(host, "drops").ask(|it: Question| (it, "x".repeat(17 << 20)), LONG);
+        assert!(matches!(large.await, Err(CallError::TooLarge { .. })));
+    }
+    assert!(begin.elapsed() < secs(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn ask_fails_with_its_cause_at_the_deadline() {
+    let (simulation, [a, b]) = nodes(Link::new()).await;
+    let letters = b.dead_letters();
+    let (_, mut questions) = b.inbox::<Question>("slow");
+    let ask = || a.handle(1, "slow").ask(|reply: Question| reply, secs(5));
+    let begin = Instant::now();
+    assert_eq!(ask().await, Err(CallError::DeadlinePassed));
+    assert_eq!(begin.elapsed(), secs(5));
+    // Nothing waits for these replies any more.
+    drop(ask());
+    for _ in 0..2 {
+        questions.recv().await.unwrap().send("late".into());
+    }
+    sleep(secs(1)).await;
+    assert_eq!(
+        *letters.lock().unwrap(),
+        vec![(LostReason::HandlerFailed, CallError::NoHandler); 2]
+    );
+
+    simulation.partition(&address(0), &address(1));
+    let error = ask().await.unwrap_err();
+    assert!(matches!(error, CallError::Unreachable { .. }) && !error.is_unhandled(), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn ask_fails_when_the_node_is_removed_restarts_or_shuts_down() {
+    let mut world = World::formed(1, 5, CLUSTER).await;
+    let asker = Node::of(&world, 0);
+    let mut inboxes = Vec::new();
+    let [removed, restarted, shut_down, own] = [1, 2, 3, 4].map(|host| {
+        inboxes.push(Node::of(&world, host).inbox::<Question>("slow"));
+        let ask = asker.handle(host, "slow").ask(|reply: Question| reply, LONG);
+        tokio::spawn(async { (ask.await.unwrap_err(), Instant::now()) })
+    });
+    world.run(secs(1)).await;
+
+    world.crash(1);
+    world.settle(secs(30)).await;
+    let (error, at) = removed.await.unwrap();
+    assert!(matches!(error, CallError::Unreachable { reason: AssociationError::Quarantined, .. }));
+    assert_eq!(Some(at), world[0].removed(1));
+
+    let begin = Instant::now();
+    world.crash(2);
+    world.start(2, CLUSTER).await;
+    assert_eq!(restarted.await.unwrap().0, CallError::ConnectionLost(AssociationError::Reset));
+    world.shut_down(3).await;
+    let (error, _) = shut_down.await.unwrap();
+    assert!(matches!(error, CallError::Unreachable { reason: AssociationError::Goodbye, .. }));
+    world.shut_down(0).await;
+    assert_eq!(own.await.unwrap().0, CallError::ConnectionLost(AssociationError::ShuttingDown));
+    assert!(begin.elapsed() < secs(5));
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarted_client_gets_no_reply_to_its_predecessor() {
+    let (simulation, [first, server]) = nodes(Link::new()).await;
+    let letters = server.dead_letters();
+    let (_, mut questions) = server.inbox::<Question>("slow");
+    let _old = first.handle(1, "slow").ask(|reply: Question| reply, LONG);
+    let old = questions.recv().await.unwrap();
+    let to_sender = server.handle::<u8>(0, "client");
+    simulation.crash(&address(0));
+
+    let second = Node::start(&simulation, 0).await;
+    let (_, mut told) = second.inbox::<u8>("client");
+    let ask = second.handle(1, "slow").ask(|reply: Question| reply, LONG);
+    let new = questions.recv().await.unwrap();
+    // A real process numbers its asks from the start again. So give the old handle the new number.
+    let mut id = serde_json::to_value(&old).unwrap();
+    id["number"] = serde_json::to_value(&new).unwrap()["number"].take();
+    let mut payload = id["process"].as_u64().unwrap().to_be_bytes().to_vec();
+    payload.extend(id["number"].as_u64().unwrap().to_be_bytes());
+    payload.extend(b"\x03old");
+    let stale = cluster_quic::RemoteTell::new("/temp/ask", "atomr/reply", payload);
+    server.transport.tell(&address(0), stale).unwrap();
+    old.send("old".into());
+    new.send("new".into());
+    assert_eq!(ask.await.unwrap(), "new");
+    to_sender.tell(7);
+    assert_eq!(told.recv().await, Some(7));
+    sleep(secs(1)).await;
+    assert_eq!(letters.lock().unwrap().len(), 2);
+}

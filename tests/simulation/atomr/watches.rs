@@ -1,0 +1,142 @@
+//! Death watch with many watches, and beside nodes that repeat theirs.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use atomr_core::prelude::{Actor, ActorPath, ActorRef, Context, Props, async_trait};
+use cluster_quic::Config;
+use cluster_quic::atomr::{ActorHandle, RemoteActors};
+use cluster_quic::bench_support::with_extensions_of_0_1_4;
+use cluster_quic::simulation::{Link, Simulation};
+use tokio::time::sleep;
+
+use super::actors::{Node, nodes};
+use super::secs;
+use super::world::address;
+
+struct Watcher {
+    actors: RemoteActors,
+    target: ActorHandle<u8>,
+    terminations: Arc<AtomicUsize>,
+}
+
+#[async_trait]
+impl Actor for Watcher {
+    type Msg = ();
+
+    async fn pre_start(&mut self, ctx: &mut Context<Self>) {
+        self.actors.watch(ctx, &self.target);
+    }
+
+    async fn handle(&mut self, _: &mut Context<Self>, (): ()) {}
+
+    async fn on_terminated(&mut self, _: &mut Context<Self>, _: &ActorPath) {
+        self.terminations.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+struct Watchers {
+    actors: Vec<ActorRef<()>>,
+    terminations: Arc<AtomicUsize>,
+}
+
+impl Watchers {
+    /// Starts `count` watchers of the actor `target` on `host`.
+    async fn start(node: &Node, host: usize, count: usize) -> Self {
+        let terminations = Arc::<AtomicUsize>::default();
+        let start = |n| {
+            let (actors, target) = (node.actors.clone(), node.handle(host, "target"));
+            let terminations = Arc::clone(&terminations);
+            let new = move || Watcher {
+                actors: actors.clone(),
+                target: target.clone(),
+                terminations: Arc::clone(&terminations),
+            };
+            node.system.actor_of(Props::create(new), &format!("watcher-{host}-{n}")).unwrap()
+        };
+        let actors = (0..count).map(start).collect();
+        sleep(secs(10)).await;
+        Self { actors, terminations }
+    }
+
+    fn terminations(&self) -> usize {
+        self.terminations.load(Ordering::Relaxed)
+    }
+}
+
+/// How many tells the node sends to host 1 in a minute.
+async fn tells_per_minute(node: &Node) -> u64 {
+    let sent = || node.transport.peer_stats(&address(1)).unwrap().tells().accepted_frames;
+    let before = sent();
+    sleep(secs(60)).await;
+    sent() - before
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_watches_cost_one_for_each_node_and_still_notice_its_death() {
+    let (simulation, [a, b]) = nodes(Link::new().rate(1_250_000)).await;
+    let _target = b.inbox::<u8>("target");
+    let watchers = Watchers::start(&a, 1, 15_000).await;
+    assert_eq!(tells_per_minute(&a).await, 24);
+    // Longer than `idle_release`.
+    sleep(secs(400)).await;
+    assert_eq!(watchers.terminations(), 0);
+    simulation.crash(&address(1));
+    sleep(secs(30)).await;
+    assert_eq!(watchers.terminations(), 15_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn watches_outlast_a_reconnect_even_if_the_other_node_has_forgotten_them() {
+    let simulation = Simulation::new(1, Link::new());
+    let a = Node::start(&simulation, 0).await;
+    let b = Node::with(&simulation, 1, Config::builder("sys").retention(secs(1))).await;
+    let (target, _inbox) = b.inbox::<u8>("target");
+    let watchers = Watchers::start(&a, 1, 100).await;
+    simulation.partition(&address(0), &address(1));
+    sleep(secs(16)).await;
+    simulation.heal(&address(0), &address(1));
+    sleep(secs(10)).await;
+    assert_eq!(watchers.terminations(), 0);
+    target.stop();
+    sleep(secs(1)).await;
+    assert_eq!(watchers.terminations(), 100);
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_watchers_are_told_beside_those_of_a_crashed_node() {
+    let (simulation, [a, b, crashed]) = nodes(Link::new()).await;
+    let (target, _inbox) = b.inbox::<u8>("target");
+    let _lost = Watchers::start(&crashed, 1, 6000).await;
+    simulation.crash(&address(2));
+    let remote = Watchers::start(&a, 1, 6000).await;
+    let local = Watchers::start(&b, 1, 10).await;
+    target.stop();
+    sleep(secs(1)).await;
+    assert_eq!((remote.terminations(), local.terminations()), (6000, 10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn watches_of_stopped_watchers_and_of_dead_nodes_are_forgotten() {
+    let (simulation, [a, b, crashed]) = nodes(Link::new()).await;
+    let (target, _inbox) = b.inbox::<u8>("target");
+    let _lost = Watchers::start(&crashed, 1, 10).await;
+    simulation.crash(&address(2));
+    let watchers = Watchers::start(&a, 1, 3000).await;
+    watchers.actors.iter().for_each(ActorRef::stop);
+    sleep(secs(20)).await;
+    assert_eq!(tells_per_minute(&a).await, 0);
+    target.stop();
+    sleep(secs(1)).await;
+    assert!(b.transport.peers().iter().all(|peer| peer.tells().accepted_frames == 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn watches_are_repeated_to_a_node_that_may_forget_them() {
+    let simulation = Simulation::new(1, Link::new());
+    let a = Node::start(&simulation, 0).await;
+    let old = Node::with(&simulation, 1, with_extensions_of_0_1_4(Config::builder("sys"))).await;
+    let _target = old.inbox::<u8>("target");
+    let _watchers = Watchers::start(&a, 1, 10).await;
+    assert_eq!(tells_per_minute(&a).await, 240);
+}

@@ -1,0 +1,257 @@
+//! Actors that tell, ask, watch and stop while a schedule runs. Each message must be delivered once or reported lost.
+
+use std::cell::RefCell;
+use std::time::Duration;
+
+use atomr_core::prelude::{Actor, ActorPath, ActorRef, ActorSystem, Context, Props, async_trait};
+use cluster_quic::atomr::{ActorHandle, RemoteActors, ReplyTo};
+use kit::Random;
+use serde::{Deserialize, Deserializer, Serialize};
+use tokio::time::{Instant, sleep};
+
+use super::secs;
+use super::world::{World, address};
+
+const ASK_TIMEOUT: Duration = secs(30);
+
+/// The first runs until the end, and the second stops and starts again and again.
+const NAMES: [&str; 2] = ["steady", "flaky"];
+
+#[derive(Default)]
+struct Ledger {
+    is_over: bool,
+    messages: Vec<Fate>,
+    watches: Vec<Watch>,
+    /// The actors that run until the end.
+    steady: Vec<ActorRef<Message>>,
+}
+
+#[derive(Debug, Default)]
+struct Fate {
+    sender: usize,
+    deliveries: u32,
+    dead_letters: u32,
+    /// Whether a dead letter or an ask's error has said that it was not handled.
+    is_unhandled: bool,
+    is_awaited: bool,
+}
+
+#[derive(Debug)]
+struct Watch {
+    watcher: usize,
+    host: usize,
+    is_steady: bool,
+    terminations: u32,
+}
+
+thread_local! {
+    /// A seed runs on one thread, and a message's decoder has no other way to reach this.
+    static LEDGER: RefCell<Ledger> = RefCell::default();
+}
+
+fn ledger<T>(work: impl FnOnce(&mut Ledger) -> T) -> T {
+    LEDGER.with_borrow_mut(work)
+}
+
+/// Counts as delivered when it is decoded, because that puts it into a mailbox.
+#[derive(Debug, Clone, Copy, Serialize)]
+struct Id(usize);
+
+impl Id {
+    fn new(sender: usize) -> Self {
+        ledger(|ledger| {
+            ledger.messages.push(Fate { sender, ..Fate::default() });
+            Self(ledger.messages.len() - 1)
+        })
+    }
+}
+
+impl<'de> Deserialize<'de> for Id {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let id = usize::deserialize(deserializer)?;
+        ledger(|ledger| ledger.messages[id].deliveries += 1);
+        Ok(Self(id))
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Message {
+    id: Id,
+    /// The reply is this number.
+    ask: Option<(usize, ReplyTo<usize>)>,
+    forward_to: Option<ActorHandle<Message>>,
+}
+
+struct Worker(usize);
+
+#[async_trait]
+impl Actor for Worker {
+    type Msg = Message;
+
+    async fn handle(&mut self, _: &mut Context<Self>, message: Message) {
+        match (message.ask, message.forward_to) {
+            (ask, Some(next)) => next.tell(Message { id: Id::new(self.0), ask, forward_to: None }),
+            (Some((number, reply)), None) => reply.send(number),
+            (None, None) => {}
+        }
+    }
+}
+
+struct Watcher {
+    actors: RemoteActors,
+    target: ActorHandle<Message>,
+    number: usize,
+}
+
+#[async_trait]
+impl Actor for Watcher {
+    type Msg = ();
+
+    async fn pre_start(&mut self, ctx: &mut Context<Self>) {
+        self.actors.watch(ctx, &self.target);
+    }
+
+    async fn handle(&mut self, _: &mut Context<Self>, (): ()) {}
+
+    async fn on_terminated(&mut self, _: &mut Context<Self>, path: &ActorPath) {
+        assert_eq!(path, self.target.path());
+        ledger(|ledger| ledger.watches[self.number].terminations += 1);
+    }
+}
+
+pub(super) fn reset() {
+    drop(LEDGER.take());
+}
+
+pub(super) fn stop_sending() {
+    ledger(|ledger| ledger.is_over = true);
+}
+
+pub(super) fn start(world: &mut World, process: usize, hosts: usize) {
+    let random = Random::new(world.random.next());
+    let own = &mut world.processes[process];
+    let actors = own.cluster().actors().clone();
+    let steady = own.system.actor_of(Props::create(move || Worker(process)), NAMES[0]).unwrap();
+    actors.expose_actor(steady.clone());
+    ledger(|ledger| ledger.steady.push(steady));
+    let hook = own.node.on_dead_letter(|letter| {
+        if letter.tell.manifest == std::any::type_name::<Message>() {
+            let (id, _): (usize, _) =
+                bincode::serde::decode_from_slice(letter.tell.payload, bincode::config::standard())
+                    .unwrap();
+            ledger(|ledger| {
+                ledger.messages[id].dead_letters += 1;
+                ledger.messages[id].is_unhandled |= letter.is_unhandled();
+            });
+        }
+    });
+    hook.unwrap();
+    own.tasks.spawn(Sender { process, hosts, system: own.system.clone(), actors, random }.run());
+}
+
+struct Sender {
+    process: usize,
+    hosts: usize,
+    system: ActorSystem,
+    actors: RemoteActors,
+    random: Random,
+}
+
+impl Sender {
+    async fn run(mut self) {
+        let process = self.process;
+        let mut flaky: Option<ActorRef<Message>> = None;
+        while !ledger(|ledger| ledger.is_over) {
+            match self.random.below(12) {
+                0 => match flaky.take() {
+                    Some(actor) => actor.stop(),
+                    None => {
+                        flaky = self
+                            .system
+                            .actor_of(Props::create(move || Worker(process)), NAMES[1])
+                            .ok();
+                        flaky.iter().for_each(|actor| self.actors.expose_actor(actor.clone()));
+                    }
+                },
+                1 => self.watch(),
+                2..6 => self.ask(),
+                _ => self.target().0.tell(Message {
+                    id: Id::new(process),
+                    ask: None,
+                    forward_to: None,
+                }),
+            }
+            sleep(self.random.millis(1, 1000)).await;
+        }
+        flaky.iter().for_each(ActorRef::stop);
+    }
+
+    /// A worker on any host, this one included. Also returns the host, and whether the worker is the steady one.
+    fn target(&mut self) -> (ActorHandle<Message>, usize, bool) {
+        let (host, name) = (self.random.below(self.hosts), self.random.pick(&NAMES));
+        let handle = self.actors.handle_at(&format!("{}/user/{name}", address(host)));
+        (handle.unwrap(), host, name == NAMES[0])
+    }
+
+    fn ask(&mut self) {
+        let id @ Id(number) = Id::new(self.process);
+        let forward_to = self.random.chance(0.3).then(|| self.target().0);
+        let message = |reply| Message { id, ask: Some((number, reply)), forward_to };
+        let ask = self.target().0.ask(message, ASK_TIMEOUT);
+        if self.random.chance(0.1) {
+            return;
+        }
+        let asked = Instant::now();
+        ledger(|ledger| ledger.messages[number].is_awaited = true);
+        tokio::spawn(async move {
+            let result = ask.await;
+            assert!(asked.elapsed() <= ASK_TIMEOUT + Duration::from_millis(1));
+            ledger(|ledger| {
+                let fate = &mut ledger.messages[number];
+                fate.is_awaited = false;
+                match result {
+                    Ok(reply) => assert_eq!((reply, fate.deliveries), (number, 1)),
+                    Err(error) => fate.is_unhandled |= error.is_unhandled(),
+                }
+            });
+        });
+    }
+
+    fn watch(&mut self) {
+        let (target, host, is_steady) = self.target();
+        let number = ledger(|ledger| {
+            ledger.watches.push(Watch { watcher: self.process, host, is_steady, terminations: 0 });
+            ledger.watches.len() - 1
+        });
+        let actors = self.actors.clone();
+        let new = move || Watcher { actors: actors.clone(), target: target.clone(), number };
+        self.system.actor_of(Props::create(new), &format!("watcher-{number}")).unwrap();
+    }
+}
+
+/// Call this a minute after the last fault. The hosts `0..spared` have had none.
+pub(super) async fn check(world: &mut World, spared: usize) {
+    let is_spared = |watch: &Watch| watch.host < spared && world[watch.watcher].host < spared;
+    ledger(|ledger| {
+        let mut steady = ledger.watches.iter().filter(|watch| watch.is_steady && is_spared(watch));
+        assert_eq!(steady.find(|watch| watch.terminations > 0).map(|it| format!("{it:?}")), None);
+        ledger.steady.iter().for_each(ActorRef::stop);
+    });
+    // The last messages to hosts that stay down expire meanwhile.
+    world.run(secs(10)).await;
+    let Ledger { messages, watches, .. } = &LEDGER.take();
+    let is_running = |process: usize| world[process].ended.is_none();
+    for fate in messages {
+        assert!(fate.deliveries <= 1 && fate.dead_letters <= 1 && !fate.is_awaited, "{fate:?}");
+        assert!(!fate.is_unhandled || fate.deliveries == 0, "{fate:?}");
+        assert!(fate.deliveries + fate.dead_letters > 0 || !is_running(fate.sender), "{fate:?}");
+    }
+    for watch in watches {
+        assert!(
+            watch.terminations == 1 || !is_running(watch.watcher),
+            "{watch:?}\n{}",
+            world.describe()
+        );
+    }
+    assert!(messages.iter().any(|fate| fate.deliveries == 1));
+}
