@@ -36,6 +36,7 @@ use crate::wire::frame::{RemoteTell, RemoteTellRef};
 mod actors;
 mod cluster;
 pub(super) mod filter;
+mod notices;
 #[cfg(test)]
 mod tests;
 pub mod upgrade;
@@ -225,7 +226,7 @@ pub async fn join_through(
             };
             was_up.store(true, Ordering::Relaxed);
             // Gossip may have brought back the entry of this address's previous process, which had other roles.
-            let envelope = filter::introduction(Member { roles: roles.clone(), ..entry });
+            let envelope = notices::introduction(&own, Member { roles: roles.clone(), ..entry });
             daemon.apply_gossip(envelope.clone());
             GossipTransport::send(transport, seed, envelope);
             let mut asked: Option<Instant> = None;

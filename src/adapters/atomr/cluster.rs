@@ -107,7 +107,7 @@ impl Cluster {
     }
 
     /// The bus on which this node publishes each change of its [`snapshot`](Self::snapshot) once. To get the events from the
-    /// start, pass your own bus to [`ClusterBuilder::events`].
+    /// start, pass your own bus to [`ClusterBuilder::events`]. If a subscriber panics, the later ones miss that event.
     pub fn events(&self) -> &ClusterEventBus {
         &self.bus
     }
@@ -216,7 +216,7 @@ impl ClusterBuilder {
     ///
     /// Give all nodes the same strategy, and one with which two sides cannot both win. A node applies `DownSelf` and `DownAll` to
     /// itself. With `Stay`, as from atomr's `NoSbr`, unreachable members stay until you call [`Cluster::down`], and no node joins
-    /// meanwhile. The strategy sees each member as `Up`. It runs on the transport's runtime, so it must not block.
+    /// meanwhile. The strategy sees each member as `Up`, with its rank in age as its `up_number`. It runs on the transport's runtime, so it must not block.
     pub fn downing(self, strategy: impl DowningStrategy + 'static) -> Self {
         Self { strategy: Box::new(strategy), ..self }
     }

@@ -3,8 +3,10 @@
 //! The daemon overwrites each entry with the one that arrived last, and forgets whom it has removed. So the entry of a member that
 //! has left or was downed would circulate for ever, and also remove the next process at its address. The filter has these rules:
 //!
-//! * A departure reaches the daemon once. The node where it begins sends it to all members, with the incarnation that it is about.
-//! * Other nodes can introduce a member, but only that member can change its entry, or bring it back after a departure.
+//! * The node where a departure begins sends a notice to all members, with the incarnation that it is about. The daemon gets it once.
+//! * What other nodes repeat of it is hearsay, which counts only if this node cannot reach that member either.
+//! * Other nodes can name a new member, but only that member can change its entry. After a departure, only its own word or a
+//!   new `join` brings it back.
 //! * A node that has departed corrects whoever still lists it.
 //!
 //! A program gives the node only the daemon's inbox. So the filter learns the daemon's list as a peer would, by asking for it.
@@ -12,21 +14,20 @@
 use std::any::Any;
 use std::collections::HashMap;
 
-use atomr_cluster::{
-    GossipPdu, Member, MemberStatus, MembershipState, ReachabilityStatus, VectorClock,
-};
+use atomr_cluster::{GossipPdu, Member, MemberStatus, MembershipState, VectorClock};
 use atomr_core::actor::Address as AtomrAddress;
 use futures_util::FutureExt;
+use tokio::task::unconstrained;
 
+use super::notices::{
+    introduction, is_departing, is_introduction, name_incarnation, notice, take_incarnations,
+};
 use super::{lost_member, send_unfiltered};
 use crate::messaging::sink::{GossipInbox, GossipReceiver, Handover};
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::util::sync::Mutex;
 use crate::wire::address::{Address, Incarnation};
 use crate::wire::frame;
-
-/// The scheme of the observer in a reachability record that names a departed incarnation. Daemons ignore received records.
-const INCARNATION: &str = "incarnation";
 
 struct Filter {
     inbox: GossipInbox<GossipPdu>,
@@ -40,6 +41,9 @@ struct Ledger {
     clock: Option<u64>,
     /// Whether a daemon has reported its list. Until then the inbox may belong to something else, which wants all gossip.
     has_daemon: bool,
+    /// How often the daemon was asked for its list, and how often it has responded.
+    requests: u64,
+    responses: u64,
     listed: HashMap<AtomrAddress, Entry>,
     departed: HashMap<AtomrAddress, Departure>,
 }
@@ -54,6 +58,10 @@ struct Departure {
     entry: Entry,
     /// Whether it was downed here while it could not be reached, and has yet to show that it knows.
     is_untold: bool,
+    /// Whether gossip has brought it back, and the daemon has yet to report that.
+    is_returning: bool,
+    /// The responses up to this number were requested before the departure.
+    requests: u64,
 }
 
 /// Puts the filter in front of an inbox for atomr's gossip, and returns any other inbox as it is.
@@ -69,6 +77,8 @@ pub(in crate::adapters) fn wrap(
         own: transport.address().into(),
         clock: None,
         has_daemon: false,
+        requests: 0,
+        responses: 0,
         listed: HashMap::new(),
         departed: HashMap::new(),
     });
@@ -114,7 +124,9 @@ impl Filter {
         let own = transport.address();
         let request = GossipPdu::Merge { from: own.to_string(), version: VectorClock::new() };
         // If the inbox is full, the next round asks again.
-        self.inbox.put(own, request).now_or_never();
+        if unconstrained(self.inbox.put(own, request)).now_or_never().is_some() {
+            self.ledger.lock().requests += 1;
+        }
     }
 
     fn on_receive(&self, from: &Address, pdu: &mut GossipPdu) {
@@ -122,21 +134,8 @@ impl Filter {
         let mut ledger = self.ledger.lock();
         match pdu {
             GossipPdu::Envelope { state, version, .. } => {
-                let from = AtomrAddress::from(from);
-                let incarnations = take_incarnations(state);
-                let is_member =
-                    state.members.iter().any(|it| it.address == from && !is_departing(it));
-                if let Some(departure) = ledger.departed.get_mut(&from) {
-                    departure.is_untold &= is_member || version.versions.is_empty();
-                }
-                state.members.retain(|member| {
-                    if is_departing(member) {
-                        let incarnation = incarnations.get(&member.address).copied();
-                        ledger.admits_departure(&transport, member, incarnation)
-                    } else {
-                        !ledger.has_daemon || ledger.admits_member(&transport, &from, member)
-                    }
-                });
+                let is_list = !version.versions.is_empty();
+                ledger.on_envelope(&transport, &from.into(), state, is_list);
             }
             // A daemon that has removed its last peer sends no `Status` of its own.
             GossipPdu::Status { .. } if ledger.has_daemon => {
@@ -163,13 +162,22 @@ impl Ledger {
     /// Takes the daemon's present list.
     fn on_list(&mut self, transport: &ClusterTransport, members: &[Member]) {
         self.has_daemon = true;
-        let statuses: HashMap<_, _> = members.iter().map(|it| (&it.address, it.status)).collect();
+        self.responses += 1;
         for member in members.iter().filter(|member| !is_departing(member)) {
-            let incarnation = incarnation_of(transport, &member.address);
-            self.departed.remove(&member.address);
-            self.listed
-                .insert(member.address.clone(), Entry { member: member.clone(), incarnation });
+            let address = &member.address;
+            if self.departed.get(address).is_some_and(|it| self.responses <= it.requests) {
+                continue;
+            }
+            // Otherwise the application has called `join` for it, which the others would not believe.
+            if self.departed.remove(address).is_some_and(|departure| !departure.is_returning) {
+                let pdu = introduction(&self.own, member.clone());
+                self.send_to_members(transport, &pdu);
+                send_if_quic(transport, address, &pdu);
+            }
+            let incarnation = incarnation_of(transport, address);
+            self.listed.insert(address.clone(), Entry { member: member.clone(), incarnation });
         }
+        let statuses: HashMap<_, _> = members.iter().map(|it| (&it.address, it.status)).collect();
         for address in Vec::from_iter(self.listed.keys().cloned()) {
             // A downed member is gone from the list after one round.
             let status = statuses.get(&address).copied().unwrap_or(MemberStatus::Down);
@@ -189,31 +197,81 @@ impl Ledger {
         if !is_departing(&entry.member) {
             return;
         }
-        // A notice would wait out a partition, and then remove a member that the other side has never lost.
-        let is_lost = |member: &AtomrAddress| lost_member(transport, member).is_some();
-        for member in self.listed.keys().filter(|member| !is_lost(member)) {
-            entry.send(transport, member);
-        }
-        self.listed.remove(address);
-        self.departed.insert(address.clone(), Departure { entry, is_untold: is_lost(address) });
+        self.send_to_members(
+            transport,
+            &notice(transport.address(), &entry.member, entry.incarnation),
+        );
+        self.depart(entry, is_lost(transport, address));
     }
 
-    fn admits_departure(
+    fn send_to_members(&self, transport: &ClusterTransport, pdu: &GossipPdu) {
+        // A notice would wait out a partition, and then remove a member that the other side has never lost.
+        for member in self.listed.keys().filter(|member| !is_lost(transport, member)) {
+            send_if_quic(transport, member, pdu);
+        }
+    }
+
+    fn depart(&mut self, mut entry: Entry, is_untold: bool) {
+        let address = entry.member.address.clone();
+        let listed = self.listed.remove(&address);
+        entry.incarnation = entry.incarnation.or(listed.and_then(|listed| listed.incarnation));
+        let departure =
+            Departure { entry, is_untold, is_returning: false, requests: self.requests };
+        self.departed.insert(address, departure);
+    }
+
+    /// Leaves in `state` what the daemon should get. `is_list`: whether it is the sender's list, and not a notice.
+    fn on_envelope(
         &mut self,
         transport: &ClusterTransport,
-        member: &Member,
-        incarnation: Option<Incarnation>,
-    ) -> bool {
-        if incarnation.is_some() && incarnation < incarnation_of(transport, &member.address) {
+        from: &AtomrAddress,
+        state: &mut MembershipState,
+        is_list: bool,
+    ) {
+        let is_member = state.members.iter().any(|it| it.address == *from && !is_departing(it));
+        if let Some(departure) = self.departed.get_mut(from).filter(|_| is_list && !is_member) {
+            departure.is_untold = false;
+        }
+        if is_introduction(state) {
+            if let Some(departure) = self.departed.get_mut(&state.members[0].address) {
+                departure.is_returning = true;
+            }
+            return;
+        }
+        let mut incarnations = take_incarnations(state);
+        state.members.retain(|member| {
+            if !is_departing(member) {
+                return !self.has_daemon || self.admits_member(transport, from, member);
+            }
+            // A node of 0.1.5 or earlier sends no notices and names no incarnations, so its list has to count.
+            if is_list && member.address != *from && incarnations.contains_key(&member.address) {
+                return false;
+            }
+            let entry =
+                Entry { member: member.clone(), incarnation: incarnations.remove(&member.address) };
+            self.admits_departure(transport, entry)
+        });
+        for (address, incarnation) in incarnations {
+            if let Some(listed) = self.listed.get(&address).filter(|_| is_lost(transport, &address))
+            {
+                let member = listed.member.copy_with_status(MemberStatus::Down);
+                let entry = Entry { member: member.clone(), incarnation: Some(incarnation) };
+                if self.admits_departure(transport, entry) {
+                    state.members.push(member);
+                }
+            }
+        }
+    }
+
+    fn admits_departure(&mut self, transport: &ClusterTransport, entry: Entry) -> bool {
+        let address = &entry.member.address;
+        let is_outdated =
+            entry.incarnation.is_some() && entry.incarnation < incarnation_of(transport, address);
+        let is_known = self.departed.get(address).is_some_and(|known| !known.is_returning);
+        if is_outdated || (is_known && self.has_daemon) {
             return false;
         }
-        if self.has_daemon && self.departed.contains_key(&member.address) {
-            return false;
-        }
-        let listed = self.listed.remove(&member.address);
-        let incarnation = incarnation.or(listed.and_then(|entry| entry.incarnation));
-        let entry = Entry { member: member.clone(), incarnation };
-        self.departed.insert(member.address.clone(), Departure { entry, is_untold: false });
+        self.depart(entry, false);
         true
     }
 
@@ -229,19 +287,21 @@ impl Ledger {
             // The same entry again would undo a `down` that the daemon has not reported yet.
             return address == from && (entry.member != *member || has_restarted(entry));
         }
-        let Some(Departure { entry, is_untold }) = self.departed.get(address) else {
+        let Some(departure) = self.departed.get_mut(address) else { return true };
+        let entry = &departure.entry;
+        if address == from && (!departure.is_untold || has_restarted(entry)) {
+            departure.is_returning = true;
             return true;
-        };
-        if *address == self.own {
-            entry.send(transport, from);
-            return false;
         }
-        if address == from {
-            if !*is_untold || has_restarted(entry) {
-                return true;
-            }
-            entry.send(transport, from);
+        let mut correction = notice(transport.address(), &entry.member, entry.incarnation);
+        if let GossipPdu::Envelope { state, .. } = &mut correction
+            && address != from
+            && *address != self.own
+        {
+            // The incarnation alone is hearsay, which old nodes ignore.
+            state.members.clear();
         }
+        send_if_quic(transport, from, &correction);
         // Its response shows whether it counts itself a member.
         let request = GossipPdu::Merge { from: self.own.to_string(), version: VectorClock::new() };
         send_if_quic(transport, address, &request);
@@ -249,10 +309,8 @@ impl Ledger {
     }
 }
 
-impl Entry {
-    fn send(&self, transport: &ClusterTransport, to: &AtomrAddress) {
-        send_if_quic(transport, to, &notice(transport.address(), &self.member, self.incarnation));
-    }
+fn is_lost(transport: &ClusterTransport, member: &AtomrAddress) -> bool {
+    lost_member(transport, member).is_some()
 }
 
 /// A daemon may still list addresses of atomr's TCP transport.
@@ -262,41 +320,6 @@ fn send_if_quic(transport: &ClusterTransport, to: &AtomrAddress, pdu: &GossipPdu
     }
 }
 
-/// An envelope with only the entry of a departing member. Its clock is empty, because it is not the sender's list.
-pub(super) fn notice(
-    from: &Address,
-    member: &Member,
-    incarnation: Option<Incarnation>,
-) -> GossipPdu {
-    let mut state = MembershipState::new();
-    state.members.push(member.clone());
-    name_incarnation(&mut state, member, incarnation);
-    GossipPdu::Envelope { from: from.to_string(), version: VectorClock::new(), state }
-}
-
-/// An envelope with only the entry of a joining daemon. It also tells the node's own filter that there is a daemon.
-pub(super) fn introduction(member: Member) -> GossipPdu {
-    let from = member.address.to_string();
-    // The clock must not claim to know any other node.
-    let mut version = VectorClock::new();
-    version.tick(&from);
-    let mut state = MembershipState::new();
-    state.reachability.reachable(member.address.clone(), member.address.clone());
-    state.members.push(member);
-    GossipPdu::Envelope { from, version, state }
-}
-
-/// A daemon's own envelopes have no reachability records.
-fn is_introduction(state: &MembershipState) -> bool {
-    let [Member { address, .. }] = &state.members[..] else { return false };
-    state.reachability.records.contains_key(&(address.clone(), address.clone()))
-}
-
-pub(super) fn is_departing(member: &Member) -> bool {
-    use MemberStatus::{Down, Exiting, Leaving, Removed};
-    matches!(member.status, Leaving | Exiting | Down | Removed)
-}
-
 /// The latest process at `member` that this node was connected to.
 fn incarnation_of(transport: &ClusterTransport, member: &AtomrAddress) -> Option<Incarnation> {
     let address = Address::try_from(member).ok()?;
@@ -304,27 +327,4 @@ fn incarnation_of(transport: &ClusterTransport, member: &AtomrAddress) -> Option
         return Some(transport.incarnation());
     }
     transport.registry().get(&address)?.status().incarnation
-}
-
-fn name_incarnation(
-    state: &mut MembershipState,
-    member: &Member,
-    incarnation: Option<Incarnation>,
-) {
-    if let Some(Incarnation(number)) = incarnation {
-        let observer = AtomrAddress {
-            protocol: INCARNATION.into(),
-            ..AtomrAddress::local(number.to_string())
-        };
-        state.reachability.terminated(observer, member.address.clone());
-    }
-}
-
-/// Removes the records that [`name_incarnation`] has added, and returns what they say.
-fn take_incarnations(state: &mut MembershipState) -> HashMap<AtomrAddress, Incarnation> {
-    let records = state.reachability.records.extract_if(|(observer, _), status| {
-        observer.protocol == INCARNATION && *status == ReachabilityStatus::Terminated
-    });
-    let parse = |observer: AtomrAddress| observer.system.parse().ok().map(Incarnation);
-    records.filter_map(|((observer, member), _)| Some((member, parse(observer)?))).collect()
 }

@@ -196,6 +196,62 @@ fn strategy_decides_a_partition() {
 }
 
 #[test]
+fn keep_oldest_tells_members_apart_that_joined_together() {
+    repeat("keep_oldest_tells", 2, async |seed| {
+        let mut world = World::new(seed, &[0]);
+        for host in 0..5 {
+            world
+                .start_now(host, Recipe::Cluster(|it| it.downing(KeepOldestStrategy::default())))
+                .await;
+        }
+        world.settle(secs(10)).await;
+        world[0].cluster().leave().await.unwrap();
+        let oldest = world[1].oldest().unwrap();
+        world.set_partition(&[oldest], &Vec::from_iter((1..5).filter(|it| *it != oldest)), true);
+        world.run(secs(60)).await;
+        assert_eq!(world.members(), [oldest]);
+    });
+}
+
+#[test]
+fn crashed_member_is_removed_while_others_come_and_go() {
+    repeat("while_others_come_and_go", 3, async |seed| {
+        let mut world = World::formed(seed, 3, CLUSTER).await;
+        world.crash(0);
+        let crashed = Instant::now();
+        for host in 3..9 {
+            let visitor = world.start(host, CLUSTER).await;
+            world.run(secs([3, 8, 14][seed as usize % 3])).await;
+            world[visitor].cluster().leave().await.unwrap();
+        }
+        assert!(world[1].removed(0).unwrap() - crashed <= secs(30));
+
+        let mut world = World::formed(seed, 5, CLUSTER).await;
+        world.crash(0);
+        let crashed = Instant::now();
+        for leaving in [1, 2] {
+            world.run(secs(1 + 4 * seed)).await;
+            world[leaving].cluster().leave().await.unwrap();
+        }
+        world.until(crashed + secs(30) - Instant::now(), |world| world.agree(&[3, 4])).await;
+    });
+}
+
+/// The process on host 2 has renewed the lease of member 1, which does not know that it has ended.
+#[test]
+fn restart_of_a_supporter_does_not_shorten_a_lease() {
+    repeat("restart_of_a_supporter", 2, async |seed| {
+        let mut world = World::formed(seed, 3, CLUSTER).await;
+        world.set_partition(&[1], &[0], true);
+        world.run(secs(40)).await;
+        world.set_partition(&[1], &[2], true);
+        world.crash(2);
+        let restarted = world.start(2, CLUSTER).await;
+        world.until(secs(35), |world| world.agree(&[0, restarted])).await;
+    });
+}
+
+#[test]
 fn operator_downs_a_living_member_even_the_oldest_of_two() {
     repeat("operator_downs", 2, async |seed| {
         let mut world = World::formed(seed, 2, CLUSTER).await;

@@ -95,6 +95,59 @@ fn operator_downs_a_living_member_which_may_join_again() {
 }
 
 #[test]
+fn running_member_comes_back_with_any_join() {
+    repeat("daemons::running_member_comes_back", 18, async |seed| {
+        let mut world = World::formed(seed, [2, 3, 5][seed as usize / 6 % 3], Recipe::Daemon).await;
+        let roles = vec!["1".to_owned()];
+        let member = Member::new(world[1].address(), roles.clone());
+        if seed % 2 == 0 {
+            world[1].daemon().leave(world[1].address());
+        } else {
+            world[0].daemon().down(world[1].address());
+        }
+        let pause = if seed % 3 == 0 { world.random.millis(0, 1500) } else { secs(10) };
+        world.run(pause).await;
+        match seed % 3 {
+            0 if seed % 2 == 0 => {
+                join_through(
+                    &world[1].node,
+                    world[1].daemon(),
+                    roles,
+                    &world[0].address(),
+                    secs(30),
+                )
+                .await
+                .unwrap();
+            }
+            1 => world[1].daemon().join(member),
+            _ => world[0].daemon().join(member),
+        }
+        world.run(secs(15)).await;
+        assert_stable(&mut world).await;
+    });
+}
+
+#[test]
+fn member_that_was_cut_off_hears_of_a_departure_later() {
+    repeat("daemons::hears_of_a_departure", 4, async |seed| {
+        let mut world = World::new(seed, &[0]);
+        world.down_after = secs(3600);
+        for host in 0..5 {
+            world.start(host, Recipe::Daemon).await;
+            world.run(secs(10)).await;
+        }
+        world.set_partition(&[3], &[0, 1, 2, 4], true);
+        world.run(secs(15)).await;
+        world.crash(4);
+        world[0].daemon().down(world[4].address());
+        world.run(secs(5)).await;
+        world.set_partition(&[3], &[0, 1, 2, 4], false);
+        world.settle(secs(30)).await;
+        assert!((0..4).all(|process| removals(&world, process, 4) == 1));
+    });
+}
+
+#[test]
 fn cluster_of_two_decides_alone() {
     repeat("daemons::cluster_of_two", 2, async |seed| {
         let mut world = World::formed(seed, 2, Recipe::Daemon).await;

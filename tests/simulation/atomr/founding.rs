@@ -1,6 +1,7 @@
 //! How a `Cluster` starts: seeds, the founder and the order of age.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use atomr_core::actor::ActorSystem;
 use cluster_quic::atomr::{Cluster, Removal, StartError};
@@ -8,7 +9,7 @@ use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::{Config, RecordingSink};
 use tokio::time::timeout;
 
-use super::world::{CLUSTER, World};
+use super::world::{CLUSTER, World, address};
 use super::{repeat, secs};
 
 #[test]
@@ -77,6 +78,69 @@ fn cluster_that_was_founded_in_a_partition_gives_way() {
         assert_eq!(world[founder].removal(), Some(Removal::OtherCluster));
         assert_eq!(world[follower].removal(), Some(Removal::Downed));
         assert!(world.agree(&[1, 2, 3]), "{}", world.describe());
+    });
+}
+
+#[test]
+fn member_that_is_cut_off_does_not_give_its_cluster_up_for_a_smaller_one() {
+    repeat("member_that_is_cut_off", 2, async |seed| {
+        let mut world = World::formed(seed, 7, CLUSTER).await;
+        world.crash(0);
+        world.crash(6);
+        world.set_partition(&[0, 6], &[1, 2, 3, 4, 5], true);
+        world.start(0, CLUSTER).await;
+        world.start(6, CLUSTER).await;
+        world.run(secs(40)).await;
+        world.set_partition(&[1], &[2, 3, 4, 5], true);
+        world.run(secs(6)).await;
+        world.set_partition(&[0, 6], &[1], false);
+        world.run(secs(8)).await;
+        world.set_partition(&[0, 1, 6], &[1, 2, 3, 4, 5], false);
+        world.run(secs(30)).await;
+        assert_eq!(world.members(), [1, 2, 3, 4, 5]);
+    });
+}
+
+/// It is cut off in the round trip after it has added its record.
+#[test]
+fn joiner_that_was_cut_off_is_younger_than_those_who_joined_meanwhile() {
+    repeat("joiner_that_was_cut_off", 1, async |seed| {
+        let mut world = World::on(seed, Link::new().delay(Duration::from_millis(20)), &[0, 3]);
+        world.start(0, CLUSTER).await;
+        world.settle(secs(10)).await;
+        world.start_now(1, CLUSTER).await;
+        while world[1].list().is_empty() {
+            world.run(Duration::from_millis(1)).await;
+            if world[0].node.peer_stats(&address(1)).is_some_and(|peer| peer.gossip_received > 0) {
+                world.simulation.partition_one_way(&address(1), &address(0));
+            }
+        }
+        for host in 2..5 {
+            world.start_now(host, CLUSTER).await;
+            world.set_partition(&[1], &[0, host], true);
+            world.run(secs(1)).await;
+        }
+        assert!(!world[0].list().contains(&1));
+        world[0].cluster().leave().await.unwrap();
+        world.set_partition(&[2], &[3, 4], true);
+        world.set_partition(&[1], &[3, 4], false);
+        world.until(secs(40), |world| world.agree(&[1, 3, 4])).await;
+        assert_eq!(world[1].oldest(), Some(3));
+    });
+}
+
+#[test]
+fn lowest_seed_founds_nothing_after_a_restart_with_its_clock_set_back() {
+    repeat("clock_set_back", 3, async |seed| {
+        let mut world = World::formed(seed, 3, CLUSTER).await;
+        world.crash(0);
+        world.run(secs([1, 15, 40][seed as usize % 3])).await;
+        world.next_incarnation = Some(1);
+        let restarted = world.start(0, CLUSTER).await;
+        for _ in 0..60 {
+            world.run(secs(1)).await;
+            assert!(!world[restarted].cluster().is_oldest());
+        }
     });
 }
 

@@ -53,7 +53,10 @@ impl Log {
             return false;
         };
         let before = std::mem::replace(known, member.clone());
-        from.contains(&before.status) && before.copy_with_status(member.status) == *member
+        // The number is final once the member is up.
+        let has_number =
+            before.up_number == member.up_number || before.status == MemberStatus::Joining;
+        from.contains(&before.status) && before.roles == member.roles && has_number
     }
 
     fn set_reachable(&mut self, member: &Member, is_reachable: bool) -> bool {

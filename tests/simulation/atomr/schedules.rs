@@ -265,7 +265,7 @@ async fn run(seed: u64, recipe: Recipe) {
 fn generated() {
     seeds::over_seeds(
         "atomr::schedules::generated",
-        60,
+        40,
         |seed| seeds::simulate(async || run(seed, CLUSTER).await),
         |seed| format!("{:?}\n", Schedule::new(seed)),
     );

@@ -31,7 +31,7 @@ const STEP: Duration = Duration::from_millis(200);
 #[derive(Clone, Copy)]
 pub(super) enum Recipe {
     Cluster(fn(ClusterBuilder) -> ClusterBuilder),
-    /// atomr's daemon with `join_through`, and `down_lost_members` at 60 s.
+    /// atomr's daemon with `join_through`, and `down_lost_members`.
     Daemon,
     /// The same without the node's corrections of gossip, as on 0.1.5.
     OldDaemon,
@@ -139,6 +139,10 @@ pub(super) struct World {
     pub(super) seeds: Vec<String>,
     /// Daemons cannot keep the promises of `Cluster`.
     pub(super) checks_daemons: bool,
+    /// The incarnation of the next process, if not a later one than all before.
+    pub(super) next_incarnation: Option<u64>,
+    /// The time for `down_lost_members`.
+    pub(super) down_after: Duration,
     has_had_daemons: bool,
     begin: Instant,
 }
@@ -163,6 +167,8 @@ impl World {
             processes: Vec::new(),
             seeds: seed_hosts.iter().map(|host| format!("{}:1", host_name(*host))).collect(),
             checks_daemons: false,
+            next_incarnation: None,
+            down_after: secs(60),
             has_had_daemons: false,
             begin: Instant::now(),
         }
@@ -188,8 +194,11 @@ impl World {
 
     pub(super) async fn start_now(&mut self, host: usize, recipe: Recipe) -> usize {
         let number = self.processes.len();
-        let config = Config::builder("sys").build().unwrap();
-        let node = self.simulation.start(config, &host_name(host)).unwrap();
+        let mut config = Config::builder("sys");
+        if let Some(incarnation) = self.next_incarnation.take() {
+            config = config.incarnation(incarnation);
+        }
+        let node = self.simulation.start(config.build().unwrap(), &host_name(host)).unwrap();
         let (bus, log) = (ClusterEventBus::new(), Arc::<Mutex<Log>>::default());
         let recorded = Arc::clone(&log);
         let subscription = bus.subscribe(move |event| recorded.lock().unwrap().record(event));
@@ -216,7 +225,7 @@ impl World {
                     DaemonConfig::default(),
                 ));
                 link.start(&daemon, &sink, &mut tasks);
-                down_lost_members(&node, &daemon, secs(60));
+                down_lost_members(&node, &daemon, self.down_after);
                 let seed = self.members().into_iter().chain(self.running()).next();
                 match seed.map(|seed| self[seed].address()) {
                     Some(seed) => {

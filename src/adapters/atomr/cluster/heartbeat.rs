@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
-use super::table::{Process, Record};
+use super::table::{Record, Silence};
 use crate::wire::address::{Address, Incarnation};
 use crate::wire::codec;
 use crate::wire::frame::FrameError;
@@ -37,8 +37,8 @@ pub(super) struct Heartbeat {
     pub(super) base: u64,
     pub(super) version: u64,
     pub(super) changes: Vec<(Record, Duration)>,
-    /// The members that the sender has not heard for their [fatal silence](super::lease::Lease::fatal_silence).
-    pub(super) accuses: Vec<(Address, Process)>,
+    /// The members that the sender cannot reach or has never heard. Once it is no member any more: all members.
+    pub(super) silences: Vec<Silence>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -71,6 +71,8 @@ pub(super) struct Membership {
     pub(super) stage: Stage,
     pub(super) table: Table,
     pub(super) unreachable: BTreeSet<Address>,
+    /// New members that this node has never heard, and that are not yet unreachable.
+    unheard: BTreeSet<Address>,
     pub(super) outbox: Vec<(Address, GossipPdu)>,
     resolver: Resolver,
     started: Instant,
@@ -87,6 +89,7 @@ impl Membership {
             stage: Stage::Seeking { since: now },
             table: Table::default(),
             unreachable: BTreeSet::new(),
+            unheard: BTreeSet::new(),
             outbox: Vec::new(),
             resolver,
             started: now,
@@ -101,7 +104,7 @@ impl Membership {
     }
 
     /// Call this once in each heartbeat interval, and first after a pause of the process.
-    pub(super) fn tick(&mut self, now: Instant, is_lowest_seed: bool) {
+    pub(super) fn tick(&mut self, now: Instant, may_found: bool) {
         self.check_lease(now);
         self.count_missed_heartbeats();
         self.table.expire_tombstones(now);
@@ -110,7 +113,7 @@ impl Membership {
             contact.missed = contact.missed.saturating_add(1);
             contact.missed <= UNREACHABLE_AFTER_HEARTBEATS || self.table.is_active(address)
         });
-        self.check_seeking(now, is_lowest_seed);
+        self.check_seeking(now, may_found);
         self.advance(now);
         if !matches!(self.stage, Stage::Ended { .. }) {
             self.ping_members(now);
@@ -179,9 +182,11 @@ impl Membership {
         }
         if let Some(observed) = self.on_heard(now, from, heartbeat.from).filter(|_| is_complete) {
             observed.confirmed = seen;
-            if acked > observed.acked {
-                observed.acked = acked;
-                observed.accuses = heartbeat.accuses;
+            let is_final = heartbeat.reach == 0;
+            if !observed.is_final && (acked > observed.acked || is_final) {
+                observed.acked = observed.acked.max(acked);
+                observed.silences = heartbeat.silences;
+                observed.is_final = is_final;
             }
         }
         self.check_own_record(now);
@@ -257,10 +262,7 @@ impl Membership {
             base,
             version,
             changes: self.table.changes_after(now, base),
-            accuses: self
-                .accused(now)
-                .map(|it| (it.record.address.clone(), it.record.process))
-                .collect(),
+            silences: self.silences(now),
         };
         match heartbeat.encode(&self.own.address) {
             Ok(pdu) => self.outbox.push((to.clone(), pdu)),

@@ -7,19 +7,17 @@
 //! count against a set: a member that is still joining, and one that has just ended.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::Instant;
 
 use atomr_cluster::{DowningDecision, DowningStrategy, Member};
 
-use super::lease::Lease;
-use super::table::{Entry, Phase, Table};
+use super::table::{Entry, Phase};
 
 /// The majority stays. In a tie, the side with the oldest member does.
 pub(super) struct KeepMajorityOrOldest;
 
 impl DowningStrategy for KeepMajorityOrOldest {
     fn decide(&self, reachable: &[&Member], unreachable: &[&Member]) -> DowningDecision {
-        let oldest = reachable.iter().chain(unreachable).min_by(|a, b| Member::age_ordering(a, b));
+        let oldest = reachable.iter().chain(unreachable).min_by_key(|member| member.up_number);
         let has_oldest = oldest.is_some_and(|oldest| reachable.contains(oldest));
         if reachable.len() > unreachable.len()
             || (reachable.len() == unreachable.len() && has_oldest)
@@ -28,6 +26,20 @@ impl DowningStrategy for KeepMajorityOrOldest {
         } else {
             DowningDecision::DownSelf
         }
+    }
+}
+
+/// How a member counts for a set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Vote {
+    For,
+    Against,
+    Abstains,
+}
+
+impl From<bool> for Vote {
+    fn from(is_in_set: bool) -> Self {
+        if is_in_set { Self::For } else { Self::Against }
     }
 }
 
@@ -42,41 +54,28 @@ pub(super) enum Verdict {
 pub(super) struct Resolver(pub(super) Box<dyn DowningStrategy>);
 
 impl Resolver {
-    /// Weighs the active members for which `is_in_set` holds against the others.
-    pub(super) fn weigh(&self, table: &Table, is_in_set: impl Fn(&Entry) -> bool) -> Verdict {
-        self.decide(table.active(), is_in_set)
-    }
-
-    /// Weighs the accusers of a member with this `lease`. Members that have ended may have supported it until then.
-    pub(super) fn weigh_accusers(
-        &self,
-        now: Instant,
-        table: &Table,
-        lease: Lease,
-        is_accuser: impl Fn(&Entry) -> bool,
-    ) -> Verdict {
-        let counts =
-            |entry: &&Entry| entry.is_active() || now < entry.since + lease.fatal_silence();
-        self.decide(table.all().filter(counts), |entry| entry.is_active() && is_accuser(entry))
-    }
-
-    fn decide<'a>(
+    pub(super) fn weigh<'a>(
         &self,
         members: impl Iterator<Item = &'a Entry>,
-        is_in_set: impl Fn(&Entry) -> bool,
+        vote: impl Fn(&Entry) -> Vote,
     ) -> Verdict {
-        let mut set = Vec::new();
-        let mut rest = Vec::new();
-        for entry in members {
-            if !is_in_set(entry) {
-                rest.push(&entry.voter);
-            } else if matches!(entry.record.phase, Phase::Up | Phase::Leaving) {
-                set.push(&entry.voter);
-            }
-        }
-        if rest.is_empty() {
+        let counts = |(entry, vote): &(&Entry, Vote)| match vote {
+            Vote::For => matches!(entry.record.phase, Phase::Up | Phase::Leaving),
+            Vote::Against => true,
+            Vote::Abstains => false,
+        };
+        let mut votes = Vec::from_iter(members.map(|entry| (entry, vote(entry))).filter(counts));
+        if votes.iter().all(|(_, vote)| *vote == Vote::For) {
             return Verdict::Wins;
         }
+        // atomr's strategies count only members that are up, and take members with the same number for equally old.
+        votes.sort_by(|(a, _), (b, _)| Member::age_ordering(&a.as_up, &b.as_up));
+        let rank = |((entry, vote), up_number): ((&Entry, Vote), i32)| {
+            (Member { up_number, ..entry.as_up.clone() }, vote)
+        };
+        let ranked = Vec::from_iter(votes.into_iter().zip(1..).map(rank));
+        let side = |side| Vec::from_iter(ranked.iter().filter(|it| it.1 == side).map(|it| &it.0));
+        let (set, rest) = (side(Vote::For), side(Vote::Against));
         match catch_unwind(AssertUnwindSafe(|| self.0.decide(&set, &rest))) {
             Ok(DowningDecision::DownUnreachable) => Verdict::Wins,
             Ok(DowningDecision::Stay) => Verdict::Undecided,

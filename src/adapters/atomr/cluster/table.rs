@@ -40,7 +40,7 @@ pub(super) struct Record {
     pub(super) address: Address,
     pub(super) process: Process,
     pub(super) phase: Phase,
-    /// Greater than that of each member that was up before this one started.
+    /// Greater than that of each member that was up before this one. It may still grow when the member goes up.
     pub(super) up_number: i32,
     pub(super) roles: Vec<String>,
     /// `None` for a member that runs atomr's daemon.
@@ -62,8 +62,8 @@ pub(super) struct Entry {
     pub(super) since: Instant,
     /// The table's version at the record's last change.
     pub(super) version: u64,
-    /// As a strategy sees it. It is always `Up`, because atomr's strategies do not count other members.
-    pub(super) voter: Member,
+    /// The record as atomr's type, with the status `Up`.
+    pub(super) as_up: Member,
     pub(super) observed: Observed,
 }
 
@@ -76,10 +76,22 @@ pub(super) struct Observed {
     pub(super) missed: u32,
     /// When this node sent the last ping that the process has acknowledged.
     pub(super) acked: Option<Instant>,
-    /// Whom it accused in that acknowledgement.
-    pub(super) accuses: Vec<(Address, Process)>,
+    /// Whom it had not heard in that acknowledgement.
+    pub(super) silences: Vec<Silence>,
+    /// Whether `silences` is from the end of its membership, and so names all members.
+    pub(super) is_final: bool,
     /// The version up to which it has this node's table.
     pub(super) confirmed: u64,
+}
+
+/// What a member says about another one that it does not hear.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Silence {
+    pub(super) member: Address,
+    pub(super) process: Process,
+    /// The time since its last message, or since both have joined if that is shorter.
+    pub(super) length: Duration,
+    pub(super) was_ever_heard: bool,
 }
 
 impl Entry {
@@ -105,6 +117,8 @@ impl Entry {
 #[derive(Debug, Default)]
 pub(super) struct Table {
     entries: BTreeMap<Address, Entry>,
+    /// Ended processes whose address a later one has taken.
+    replaced: Vec<Entry>,
     /// Counts the changes, so that a peer gets only those that it lacks.
     version: u64,
     active_count: usize,
@@ -140,6 +154,11 @@ impl Table {
         self.entries.values()
     }
 
+    /// Also those that were replaced.
+    pub(super) fn ended(&self) -> impl Iterator<Item = &Entry> {
+        self.all().filter(|entry| !entry.is_active()).chain(&self.replaced)
+    }
+
     pub(super) fn active(&self) -> impl Iterator<Item = &Entry> {
         self.all().filter(|entry| entry.is_active())
     }
@@ -162,21 +181,23 @@ impl Table {
             Some(known) if known > record.process => false,
             Some(known) if known == record.process => {
                 self.advance(since, &record.address, record.phase);
+                self.raise_up_number(&record.address, record.up_number);
                 false
             }
             _ => {
+                self.advance(now, &record.address, Phase::Down);
                 self.version += 1;
-                let voter = Member {
+                let as_up = Member {
                     address: (&record.address).into(),
                     up_number: record.up_number,
                     status: MemberStatus::Up,
                     roles: record.roles.clone(),
                 };
                 let observed = Observed::default();
-                let entry = Entry { record, since, version: self.version, voter, observed };
+                let entry = Entry { record, since, version: self.version, as_up, observed };
                 self.active_count += usize::from(entry.is_active());
                 let replaced = self.entries.insert(entry.record.address.clone(), entry);
-                self.active_count -= usize::from(replaced.is_some_and(|it| it.is_active()));
+                self.replaced.extend(replaced);
                 true
             }
         }
@@ -196,6 +217,17 @@ impl Table {
         }
     }
 
+    pub(super) fn raise_up_number(&mut self, address: &Address, up_number: i32) {
+        if let Some(entry) =
+            self.entries.get_mut(address).filter(|it| it.record.up_number < up_number)
+        {
+            self.version += 1;
+            entry.record.up_number = up_number;
+            entry.as_up.up_number = up_number;
+            entry.version = self.version;
+        }
+    }
+
     /// The records that have changed after `version`, each with its age.
     pub(super) fn changes_after(&self, now: Instant, version: u64) -> Vec<(Record, Duration)> {
         if version >= self.version {
@@ -206,7 +238,9 @@ impl Table {
     }
 
     pub(super) fn expire_tombstones(&mut self, now: Instant) {
-        self.entries.retain(|_, entry| entry.is_active() || now < entry.since + TOMBSTONE_LIFETIME);
+        let is_recent = |entry: &Entry| now < entry.since + TOMBSTONE_LIFETIME;
+        self.entries.retain(|_, entry| entry.is_active() || is_recent(entry));
+        self.replaced.retain(is_recent);
     }
 
     /// Keeps the version, because peers remember how far they have read.

@@ -68,7 +68,9 @@ impl Driver {
                     biased;
                     () = &mut shutting_down => membership.end(now(), Removal::ShutDown),
                     _ = ticks.tick() => {
-                        membership.tick(now(), seeds.is_this_node_lowest());
+                        let is_seeking = matches!(membership.stage, Stage::Seeking { .. });
+                        let may_found = is_seeking && seeds.is_this_node_lowest() && !is_refused(&self.transport);
+                        membership.tick(now(), may_found);
                         has_ticked = true;
                     }
                     command = commands.recv(), if may_leave(membership) => match command {
@@ -146,6 +148,15 @@ impl Driver {
             outbox.for_each(|(to, pdu)| send_pdu(&transport, &to, &pdu));
         }
     }
+}
+
+/// Whether a peer knows a later incarnation of this node, as after a restart with the clock set back. Then there is a cluster.
+fn is_refused(transport: &WeakTransport) -> bool {
+    use AssociationError::{Outdated, Quarantined, Stale};
+    let peers = transport.upgrade().map(|transport| transport.peers()).unwrap_or_default();
+    let mut unconnected = peers.iter().filter(|peer| peer.state != PeerState::Connected);
+    unconnected
+        .any(|peer| matches!(peer.last_error, Some(Outdated(_) | Quarantined | Stale { .. })))
 }
 
 fn may_leave(membership: &Membership) -> bool {

@@ -92,14 +92,15 @@ impl View {
         });
         // The oldest first, so that a subscriber never takes a younger member for the oldest.
         let mut entries = Vec::from_iter(membership.table.all().filter(|it| it.is_listed(now)));
-        entries.sort_by(|a, b| Member::age_ordering(&a.voter, &b.voter));
+        entries.sort_by(|a, b| Member::age_ordering(&a.as_up, &b.as_up));
         for entry @ Entry { record, .. } in entries {
             let events = &mut changes.events;
             let listed = self.members.entry(record.address.clone()).or_insert_with(|| {
-                let member = entry.voter.copy_with_status(MemberStatus::Joining);
+                let member = entry.as_up.copy_with_status(MemberStatus::Joining);
                 events.push(ClusterEvent::MemberJoined(member.clone()));
                 Listed { member, process: record.process, is_reachable: true }
             });
+            listed.member.up_number = record.up_number;
             match record.phase {
                 Phase::Joining => {}
                 Phase::Up => listed.advance(&[MemberStatus::Up], events),

@@ -9,7 +9,7 @@ use atomr_cluster::{GossipPdu, Member, MemberStatus, MembershipState, VectorCloc
 
 use super::{Membership, Stage};
 use crate::adapters::atomr::cluster::table::{Entry, Phase, Record};
-use crate::adapters::atomr::filter::{is_departing, notice};
+use crate::adapters::atomr::notices::{is_departing, notice};
 use crate::wire::address::{Address, Incarnation};
 
 impl Membership {
@@ -38,7 +38,7 @@ impl Membership {
                     if address == *from {
                         own_entry = Some(member);
                     } else if address == self.own.address {
-                        lists_this_node |= self.own_entry().is_some_and(|own| own.voter == *member);
+                        lists_this_node |= self.own_entry().is_some_and(|own| own.as_up == *member);
                     } else if !self.table.is_active(&address) {
                         self.strangers.insert(address);
                     }
@@ -98,7 +98,7 @@ impl Membership {
             *phase == Phase::Up && address != to && !self.unreachable.contains(address)
         };
         let mut state = MembershipState::new();
-        state.members = self.table.active().filter(is_news).map(|it| it.voter.clone()).collect();
+        state.members = self.table.active().filter(is_news).map(|it| it.as_up.clone()).collect();
         // `join_through` waits until the seed's counter advances.
         let from = self.own.address.to_string();
         let counter = theirs.versions.get(&from).map_or(1, |counter| counter.saturating_add(1));
@@ -108,11 +108,11 @@ impl Membership {
 
     /// Tells the daemons that `member` is leaving, or that an operator has downed it.
     pub(super) fn notify_daemons(&mut self, member: &Address) {
-        let Some(Entry { record, voter, .. }) = self.table.get(member) else { return };
+        let Some(Entry { record, as_up, .. }) = self.table.get(member) else { return };
         let is_leaving = record.phase == Phase::Leaving;
         let status = if is_leaving { MemberStatus::Leaving } else { MemberStatus::Down };
         let incarnation = Some(record.process.incarnation);
-        let pdu = notice(&self.own.address, &voter.copy_with_status(status), incarnation);
+        let pdu = notice(&self.own.address, &as_up.copy_with_status(status), incarnation);
         let daemons = self.table.active().filter(|entry| entry.is_daemon());
         self.outbox.extend(daemons.map(|daemon| (daemon.record.address.clone(), pdu.clone())));
     }

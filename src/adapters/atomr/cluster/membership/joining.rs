@@ -42,8 +42,9 @@ impl Membership {
                 self.follow(Some(cluster));
             }
         } else if let Some(own) = self.cluster.filter(|own| *own != cluster && self.is_member())
-            && (reach, Reverse(cluster)) > (self.reach(), Reverse(own))
+            && (reach as usize, Reverse(cluster)) > (self.table.active_count(), Reverse(own))
         {
+            // This cluster counts its unreachable members too, because this node may be the one that is cut off.
             // The other members of this cluster may have no seed in the larger one.
             for member in Vec::from_iter(self.others().map(|entry| entry.record.address.clone())) {
                 self.table.advance(now, &member, Phase::Condemned);
@@ -57,11 +58,12 @@ impl Membership {
         self.cluster = cluster;
         self.table.clear();
         self.unreachable.clear();
+        self.unheard.clear();
         self.contacts.values_mut().for_each(|contact| contact.seen = 0);
     }
 
     /// Acts if no member has responded for some time.
-    pub(super) fn check_seeking(&mut self, now: Instant, is_lowest_seed: bool) {
+    pub(super) fn check_seeking(&mut self, now: Instant, may_found: bool) {
         if !matches!(self.stage, Stage::Seeking { since } if now >= since + DISCOVERY_TIME) {
             return;
         }
@@ -71,7 +73,7 @@ impl Membership {
         } else if self.others().any(|daemon| daemon.was_acked_within(DISCOVERY_TIME, now)) {
             self.cluster = Some(ClusterId::OF_DAEMONS);
             self.stage = Stage::Seeking { since: now };
-        } else if is_lowest_seed {
+        } else if may_found {
             tracing::info!("no seed reports a cluster: founding one");
             self.follow(Some(ClusterId(self.own.incarnation.0)));
             self.add_own_record(now);
@@ -88,27 +90,33 @@ impl Membership {
             let responds = |entry: &Entry| entry.was_acked_within(DISCOVERY_TIME, now);
             if is_free
                 && self.others().any(responds)
-                && self.resolver.weigh(&self.table, responds) == Verdict::Wins
+                && self.resolver.weigh(self.table.active(), |it| responds(it).into())
+                    == Verdict::Wins
             {
                 self.add_own_record(now);
             }
         }
-        if let Some(own) = self.own_entry().filter(|own| own.record.phase == Phase::Joining) {
-            let has_record = |entry: &Entry| self.has_own_record(now, entry);
-            if self.resolver.weigh(&self.table, has_record) == Verdict::Wins {
-                tracing::info!(up_number = own.record.up_number, "this node is a member");
+        if self.own_entry().is_some_and(|own| own.record.phase == Phase::Joining) {
+            let vote = |member: &Entry| self.has_own_record(now, member).into();
+            if self.resolver.weigh(self.table.active(), vote) == Verdict::Wins {
+                // Others may have gone up before they heard of this node, and one of them may act as the oldest.
+                self.table.raise_up_number(&self.own.address, self.next_up_number());
                 self.announce(now, Phase::Up);
             }
         }
     }
 
+    fn next_up_number(&self) -> i32 {
+        let others = self.table.all().filter(|entry| !self.is_own(entry) || !entry.is_active());
+        others.map(|entry| entry.record.up_number).max().unwrap_or(0).saturating_add(1)
+    }
+
     fn add_own_record(&mut self, now: Instant) {
-        let last = self.table.all().map(|entry| entry.record.up_number).max().unwrap_or(0);
         let record = Record {
             address: self.own.address.clone(),
             process: self.table.successor(&self.own.address, self.own.incarnation),
             phase: Phase::Joining,
-            up_number: last.saturating_add(1),
+            up_number: self.next_up_number(),
             roles: self.own.roles.clone(),
             lease: Some(self.own.lease),
         };

@@ -16,6 +16,13 @@ impl Membership {
             Stage::Seeking { .. } => {
                 self.stage = Stage::Ended { removal: Removal::Left, is_confirmed: true };
             }
+            // It has run no singleton, and must not begin to count as a full member.
+            Stage::Member
+                if self.own_entry().is_some_and(|own| own.record.phase == Phase::Joining) =>
+            {
+                self.stage = Stage::Leaving { until: now };
+                self.advance_leaving(now);
+            }
             Stage::Member => {
                 self.stage = Stage::Leaving { until: now + self.own.lease.heartbeat_interval() };
                 self.announce(now, Phase::Leaving);

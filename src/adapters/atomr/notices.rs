@@ -1,0 +1,74 @@
+//! The envelopes that this library adds to the gossip of atomr's daemons, which merge them like any other.
+
+use std::collections::HashMap;
+
+use atomr_cluster::{
+    GossipPdu, Member, MemberStatus, MembershipState, ReachabilityStatus, VectorClock,
+};
+use atomr_core::actor::Address as AtomrAddress;
+
+use crate::wire::address::{Address, Incarnation};
+
+/// The scheme of the observer in a reachability record that names a departed incarnation. Daemons ignore received records.
+const INCARNATION: &str = "incarnation";
+
+/// An envelope with only the entry of a departing member. Its clock is empty, because it is not the sender's list.
+pub(super) fn notice(
+    from: &Address,
+    member: &Member,
+    incarnation: Option<Incarnation>,
+) -> GossipPdu {
+    let mut state = MembershipState::new();
+    state.members.push(member.clone());
+    name_incarnation(&mut state, member, incarnation);
+    GossipPdu::Envelope { from: from.to_string(), version: VectorClock::new(), state }
+}
+
+/// An envelope with only the entry of a member for which the daemon at `from` was told to `join`. It also shows the node's own filter
+/// that there is a daemon.
+pub(super) fn introduction(from: &AtomrAddress, member: Member) -> GossipPdu {
+    // The clock must not claim to know any other node.
+    let mut version = VectorClock::new();
+    if member.address == *from {
+        version.tick(&from.to_string());
+    }
+    let mut state = MembershipState::new();
+    state.reachability.reachable(member.address.clone(), member.address.clone());
+    state.members.push(member);
+    GossipPdu::Envelope { from: from.to_string(), version, state }
+}
+
+/// A daemon's own envelopes have no reachability records.
+pub(super) fn is_introduction(state: &MembershipState) -> bool {
+    let [Member { address, .. }] = &state.members[..] else { return false };
+    state.reachability.records.contains_key(&(address.clone(), address.clone()))
+}
+
+pub(super) fn is_departing(member: &Member) -> bool {
+    use MemberStatus::{Down, Exiting, Leaving, Removed};
+    matches!(member.status, Leaving | Exiting | Down | Removed)
+}
+
+/// Says which process the departing entry of `member` is about.
+pub(super) fn name_incarnation(
+    state: &mut MembershipState,
+    member: &Member,
+    incarnation: Option<Incarnation>,
+) {
+    if let Some(Incarnation(number)) = incarnation {
+        let observer = AtomrAddress {
+            protocol: INCARNATION.into(),
+            ..AtomrAddress::local(number.to_string())
+        };
+        state.reachability.terminated(observer, member.address.clone());
+    }
+}
+
+/// Removes the records that [`name_incarnation`] has added, and returns what they say.
+pub(super) fn take_incarnations(state: &mut MembershipState) -> HashMap<AtomrAddress, Incarnation> {
+    let records = state.reachability.records.extract_if(|(observer, _), status| {
+        observer.protocol == INCARNATION && *status == ReachabilityStatus::Terminated
+    });
+    let parse = |observer: AtomrAddress| observer.system.parse().ok().map(Incarnation);
+    records.filter_map(|((observer, member), _)| Some((member, parse(observer)?))).collect()
+}
