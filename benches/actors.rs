@@ -11,17 +11,20 @@
 //! * **out of order**: how many of them arrive behind a number that was sent later.
 //! * **lost**: how many have not arrived when none has come for two seconds.
 //!
-//! The table shows the median of the rounds, except for messages out of order and lost, which it adds up.
+//! The same actors on one node show the limit of the rate. The table shows the median of the rounds, except for messages out of order
+//! and lost, which it adds up.
+//!
+//! A second table has the round trip of an ask and of a `Method`'s call between two nodes, one after the other.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use atomr_core::actor::{Actor, ActorRef, ActorSystem, Context, Props};
 use atomr_core::prelude::async_trait;
 use atomr_remote::{RemoteSettings, RemoteSystem};
-use cluster_quic::atomr::RemoteActors;
-use cluster_quic::{ClusterTransport, Config, DevCa, Identity};
+use cluster_quic::atomr::{RemoteActors, ReplyTo};
+use cluster_quic::{ClusterTransport, Config, DevCa, Identity, Method};
 use harness::report::{Report, Table, median};
 use harness::{Options, interleave};
 use serde::{Deserialize, Serialize};
@@ -30,6 +33,8 @@ use tokio::time::timeout;
 
 const ROUNDS: usize = 7;
 const NUMBERS: u64 = 200_000;
+const ROUND_TRIPS: u64 = 10_000;
+const ECHO: Method<u64, u64> = Method::new("bench/echo");
 const SILENCE: Duration = Duration::from_secs(2);
 
 #[derive(Serialize, Deserialize)]
@@ -73,11 +78,12 @@ struct WorkerNode {
 fn worker(
     system: &ActorSystem,
     select: &Select,
+    name: &str,
 ) -> Result<(ActorRef<Message>, mpsc::UnboundedReceiver<Message>)> {
     let (sender, got) = mpsc::unbounded_channel();
     let select = Arc::clone(select);
     let new = move || Worker { select: Arc::clone(&select), got: sender.clone() };
-    Ok((system.actor_of(Props::create(new), "worker")?, got))
+    Ok((system.actor_of(Props::create(new), name)?, got))
 }
 
 async fn over_quic(identity: &Identity) -> Result<WorkerNode> {
@@ -86,7 +92,7 @@ async fn over_quic(identity: &Identity) -> Result<WorkerNode> {
     let remote = RemoteActors::new(&system, &transport);
     let selecting = remote.clone();
     let select: Select = Arc::new(move |path| selecting.actor_selection(path).expect("a path"));
-    let (worker, got) = worker(&system, &select)?;
+    let (worker, got) = worker(&system, &select, "worker")?;
     remote.expose_actor(worker);
     transport.on_tell_sink(&remote)?;
     let path = format!("{}/user/worker", transport.address());
@@ -101,10 +107,72 @@ async fn over_tcp() -> Result<WorkerNode> {
     remote.register_bincode::<Message>();
     let selecting = Arc::clone(&remote);
     let select: Select = Arc::new(move |path| selecting.actor_selection(path).expect("a path"));
-    let (worker, got) = worker(&system, &select)?;
+    let (worker, got) = worker(&system, &select, "worker")?;
     remote.expose_actor(worker);
     let path = format!("{}/user/worker", remote.local_address);
     Ok(WorkerNode { path, select, got, _transport: None })
+}
+
+/// Two workers of one actor system.
+async fn on_one_node() -> Result<(WorkerNode, WorkerNode)> {
+    let system = ActorSystem::create("bench", Default::default()).await?;
+    let workers = Arc::new(OnceLock::<[ActorRef<Message>; 2]>::new());
+    let known = Arc::clone(&workers);
+    let select: Select =
+        Arc::new(move |path| known.get().expect("workers")[usize::from(path == "b")].clone());
+    let (a, got_a) = worker(&system, &select, "a")?;
+    let (b, got_b) = worker(&system, &select, "b")?;
+    workers.get_or_init(|| [a, b]);
+    let node = |path: &str, got| WorkerNode {
+        path: path.into(),
+        select: Arc::clone(&select),
+        got,
+        _transport: None,
+    };
+    Ok((node("a", got_a), node("b", got_b)))
+}
+
+struct Echo;
+
+#[async_trait]
+impl Actor for Echo {
+    type Msg = (u64, ReplyTo<u64>);
+
+    async fn handle(&mut self, _: &mut Context<Self>, (number, reply): Self::Msg) {
+        reply.send(number);
+    }
+}
+
+/// The mean time of an ask, or else of a call.
+async fn round_trip(identity: Identity, asks: bool) -> Result<Duration> {
+    let system = ActorSystem::create("bench", Default::default()).await?;
+    let start = || -> Result<_> {
+        let node = ClusterTransport::bind(Config::builder("bench").build()?, &identity)?;
+        let actors = RemoteActors::new(&system, &node);
+        node.on_tell_sink(&actors)?;
+        Ok((node, actors))
+    };
+    let (client, client_actors) = start()?;
+    let (server, server_actors) = start()?;
+    server_actors.expose_actor(system.actor_of(Props::create(|| Echo), "echo")?);
+    ECHO.serve(&server, |_, number| async move { Ok(number) })?;
+    let echo = client_actors.handle_at(&format!("{}/user/echo", server.address()))?;
+    let mut begun = Instant::now();
+    // The first tenth warms the connection up.
+    for number in 0..ROUND_TRIPS + ROUND_TRIPS / 10 {
+        if number == ROUND_TRIPS / 10 {
+            begun = Instant::now();
+        }
+        let response: u64 = if asks {
+            echo.ask(|reply| (number, reply), SILENCE).await?
+        } else {
+            ECHO.call(&client, server.address(), &number).await?
+        };
+        ensure!(response == number, "a wrong response");
+    }
+    let mean = begun.elapsed() / ROUND_TRIPS as u32;
+    system.terminate().await;
+    Ok(mean)
 }
 
 struct Round {
@@ -154,20 +222,50 @@ fn row(name: &str, rounds: &[Round]) -> [String; 5] {
 
 fn main() -> Result<()> {
     const OURS: &str = "cluster-quic";
-    let options = Options::parse("usage: cargo bench --bench actors -- [OPTION]... [quic | tcp]");
+    const LOCAL: &str = "one node";
+    const ASK: &str = "ask";
+    let options = Options::parse(
+        "usage: cargo bench --bench actors -- [OPTION]... [quic | tcp | node | ask]",
+    );
     harness::run(&options, Report::new("actors", "Typed atomr actors"), |report| {
         let identity = DevCa::new("bench")?.identity(&["127.0.0.1"])?;
         let runtime = tokio::runtime::Runtime::new()?;
-        let mut names = vec![OURS, "atomr-remote/tcp"];
+        let mut names = vec![OURS, "atomr-remote/tcp", LOCAL];
         names.retain(|name| options.selects(name));
         let rounds = interleave("actors", options.rounds(ROUNDS), &names, |&name| {
             let node =
                 async || if name == OURS { over_quic(&identity).await } else { over_tcp().await };
-            runtime.block_on(async { round(node().await?, node().await?).await })
+            runtime.block_on(async {
+                let (a, b) = if name == LOCAL {
+                    on_one_node().await?
+                } else {
+                    (node().await?, node().await?)
+                };
+                round(a, b).await
+            })
         })?;
         let table = Table::new(["", "first response", "rate", "out of order", "lost"]);
         let rows = names.iter().zip(rounds).map(|(name, rounds)| row(name, &rounds));
         report.table("One actor sends to another", "", table.rows(rows));
+        if !options.selects(ASK) {
+            return Ok(());
+        }
+        let kinds = [ASK, "Method"];
+        let rounds = interleave("round trips", options.rounds(ROUNDS), &kinds, |&kind| {
+            runtime.block_on(runtime.spawn(round_trip(identity.clone(), kind == ASK)))?
+        })?;
+        let micros =
+            |times: Vec<Duration>| median(times.iter().map(|it| it.as_secs_f64() * 1e6).collect());
+        let micros = Vec::from_iter(rounds.into_iter().map(micros));
+        let row = |(kind, time): (&&str, &f64)| {
+            [kind.to_string(), format!("{time:.1} µs"), format!("{:.2}", time / micros[1])]
+        };
+        let table = Table::new(["", "round trip", "of a Method's"]);
+        report.table(
+            "One request after another",
+            "",
+            table.rows(kinds.iter().zip(&micros).map(row)),
+        );
         Ok(())
     })
 }
