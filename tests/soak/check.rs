@@ -1,5 +1,6 @@
 //! Judges a run by its journal.
 
+mod atomr;
 mod connections;
 mod excuses;
 mod ledger;
@@ -9,6 +10,7 @@ pub(crate) mod trends;
 
 use std::path::Path;
 
+use crate::engine::Lease;
 use crate::journal::{Entry, Life, RUNNER, Reader, Seconds, Span};
 use crate::operation::Operation;
 use crate::schedule::Fault;
@@ -38,6 +40,24 @@ impl Process {
         self.entries.iter().rev().any(|(_, entry)| matches!(entry, Entry::ShutDown))
     }
 
+    /// When and why its `Cluster` told it that it is no member any more, unless it has left.
+    pub(crate) fn removal(&self) -> Option<(Seconds, &str)> {
+        self.entries.iter().find_map(|(at, entry)| match entry {
+            Entry::Removed(reason) => Some((*at, &**reason)),
+            _ => None,
+        })
+    }
+
+    /// When its `Cluster` removed `other`.
+    pub(crate) fn removal_of(&self, other: &Self) -> Option<Seconds> {
+        self.entries.iter().find_map(|(at, entry)| match entry {
+            Entry::MemberRemoved { incarnation, .. } => {
+                (*incarnation == other.life.incarnation).then_some(*at)
+            }
+            _ => None,
+        })
+    }
+
     /// In the order in which they ended.
     pub(crate) fn operations(&self) -> impl Iterator<Item = (Span, &Operation)> {
         self.entries.iter().filter_map(|(at, entry)| match entry {
@@ -64,7 +84,7 @@ impl History {
     pub(crate) fn read(folder: &Path) -> Self {
         let entries = |incarnation| {
             let mut reader = Reader::open(folder, incarnation)?;
-            Some(std::iter::from_fn(|| reader.next_with("")).collect::<Vec<_>>())
+            Some(std::iter::from_fn(|| reader.next_with(&[""])).collect::<Vec<_>>())
         };
         let (mut faults, mut calm) = (Vec::new(), 0.0..0.0);
         for (at, entry) in entries(RUNNER).unwrap() {
@@ -83,6 +103,24 @@ impl History {
         });
         Self { faults, processes: processes.collect(), calm }
     }
+
+    /// `None` with SWIM.
+    fn lease(&self) -> Option<Lease> {
+        self.processes[0].life.lease
+    }
+
+    fn successor(&self, process: &Process) -> Option<&Process> {
+        let later = &self.processes[process.life.incarnation as usize..];
+        later.iter().find(|next| next.life.member == process.life.member)
+    }
+
+    /// The latest process of each member.
+    fn running_at(&self, at: Seconds) -> impl Iterator<Item = &Process> {
+        let has_started = move |process: &Process| process.span().start <= at;
+        self.processes
+            .iter()
+            .filter(move |it| has_started(it) && !self.successor(it).is_some_and(has_started))
+    }
 }
 
 pub(crate) struct Violation {
@@ -100,6 +138,7 @@ pub(crate) fn violations(history: &History) -> Vec<Violation> {
     connections::check(history, &excuses, &mut found);
     connections::check_kills(history, &excuses, &mut found);
     membership::check(history, &excuses, &mut found);
+    atomr::check(history, &excuses, &mut found);
     trends::check(history, &mut found);
     found.sort_by(|a, b| a.span.end.total_cmp(&b.span.end));
     found

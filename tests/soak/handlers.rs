@@ -45,7 +45,10 @@ pub(crate) const HOOK_LIMIT: Duration = Duration::from_millis(10);
 pub(crate) fn serve(node: &ClusterTransport, context: &Arc<Context>) {
     let own = || Arc::clone(context);
     let cx = own();
-    node.on_tell(move |tell| raw_tell(Arc::clone(&cx), tell)).unwrap();
+    let raw = move |tell| raw_tell(Arc::clone(&cx), tell);
+    // A `Cluster` takes the default handler for its actors.
+    if context.life.lease.is_some() { node.on_tell_at("/user", raw) } else { node.on_tell(raw) }
+        .unwrap();
     for (topic, path) in [(TOPIC, "topic"), (BROADCAST, "broadcast")] {
         let cx = own();
         let handler = move |_, bytes: ByteBuf| {

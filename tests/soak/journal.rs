@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde::{Deserialize, Serialize};
 
 use crate::MEMBERS;
+use crate::engine::Lease;
 use crate::operation::Operation;
 use crate::schedule::Fault;
 
@@ -51,6 +52,8 @@ pub(crate) struct Life {
     pub(crate) pace: u32,
     /// How many nodes share its heap.
     pub(crate) nodes: usize,
+    /// `None` if it runs SWIM.
+    pub(crate) lease: Option<Lease>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -81,6 +84,17 @@ pub(crate) enum Entry {
     /// Nothing can excuse this.
     Wrong(String),
     View(View),
+    /// `Cluster::is_oldest` was true at some time since `asked`.
+    Oldest {
+        asked: Seconds,
+    },
+    /// `Cluster::removed` has returned this reason, although the process did not leave.
+    Removed(String),
+    /// The `Cluster` has removed another process.
+    MemberRemoved {
+        incarnation: u64,
+        downed: bool,
+    },
     /// The process was ready to run for this long, and did not.
     Stalled(Seconds),
     Usage(Usage),
@@ -103,13 +117,16 @@ pub(crate) enum EventKind {
     Up,
     Down,
     Unreachable,
+    Quarantined,
     Other,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct View {
-    /// The incarnations that SWIM lists, by member.
+    /// The incarnations that the membership lists, by member.
     pub(crate) members: [Option<u64>; MEMBERS],
+    /// Whether a `Cluster` cannot reach one of them.
+    pub(crate) has_unreachable: bool,
     /// Where each connected member's packets come from.
     pub(crate) remotes: [Option<SocketAddr>; MEMBERS],
     /// Which members get large packets.
@@ -173,14 +190,15 @@ impl Reader {
         Some(Self { file, line: String::new() })
     }
 
-    /// Returns the next complete entry whose line contains `text`.
-    pub(crate) fn next_with(&mut self, text: &str) -> Option<(Seconds, Entry)> {
+    /// Returns the next complete entry whose line contains one of the `texts`.
+    pub(crate) fn next_with(&mut self, texts: &[&str]) -> Option<(Seconds, Entry)> {
         loop {
             self.file.read_line(&mut self.line).unwrap();
             if !self.line.ends_with('\n') {
                 return None;
             }
-            let entry = self.line.contains(text).then(|| serde_json::from_str(&self.line).unwrap());
+            let is_wanted = texts.iter().any(|text| self.line.contains(text));
+            let entry = is_wanted.then(|| serde_json::from_str(&self.line).unwrap());
             self.line.clear();
             if entry.is_some() {
                 return entry;

@@ -1,8 +1,10 @@
-//! The soak test: five SWIM members use every way to send, while a seeded schedule applies faults. The same workload and
-//! checks run in two worlds: processes in network namespaces, and a simulated network with a paused clock.
+//! The soak test: five members use every way to send, while a seeded schedule applies faults. The same workload and
+//! checks run in two worlds: processes in network namespaces, and a simulated network with a paused clock. The members run SWIM. On
+//! hosts, a second test runs `atomr::Cluster` in its place.
 //!
 //! ```text
-//! CLUSTER_QUIC_SEED=7 CLUSTER_QUIC_MINUTES=30 cargo test --all-features --test soak on_hosts -- --nocapture
+//! CLUSTER_QUIC_SEED=7 CLUSTER_QUIC_MINUTES=30 cargo test --all-features --test soak on_hosts -- --exact --nocapture
+//! CLUSTER_QUIC_SEED=7 CLUSTER_QUIC_MINUTES=30 cargo test --all-features --test soak on_hosts_with_atomr -- --nocapture
 //! CLUSTER_QUIC_SEED=7 CLUSTER_QUIC_MINUTES=120 cargo test --all-features --test soak simulated -- --nocapture
 //! ```
 //!
@@ -13,6 +15,7 @@
 #![cfg(target_os = "linux")]
 
 mod check;
+mod engine;
 mod grpc;
 mod handlers;
 mod journal;
@@ -45,7 +48,17 @@ static TURN: Mutex<()> = Mutex::new(());
 #[test]
 fn on_hosts() {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    let (plan, folder) = (Plan::from_env(1), Folder::new());
+    run_on_hosts(Plan::from_env(1));
+}
+
+#[test]
+fn on_hosts_with_atomr() {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    run_on_hosts(Plan::from_env(1).with_atomr());
+}
+
+fn run_on_hosts(plan: Plan) {
+    let folder = Folder::new();
     let Some(world) = on_hosts::Hosts::new(&folder) else { return };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     runtime.block_on(runner::run(world, plan, &folder));

@@ -1,13 +1,13 @@
-//! A member in either world: a node with SWIM, the handlers and the workload, which records what it sees.
+//! A member in either world: a node with its membership, the handlers and the workload, which records what it sees.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use atomr_core::actor::ActorSystem;
 use cluster_quic::bench_support::{
     large_packets_from, with_extensions_of_0_1_4, without_call_batches,
 };
-use cluster_quic::foca::{Swim, lan};
 use cluster_quic::group::Group;
 use cluster_quic::observability::LargePackets;
 use cluster_quic::{
@@ -18,7 +18,8 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::journal::{Entry, EventKind, Journal, Life, Usage, View};
+use crate::engine::Engine;
+use crate::journal::{Entry, EventKind, Journal, Life, Usage};
 use crate::operation::{Cause, Failure, Kind, Operation, Outcome};
 use crate::schedule::Fault;
 use crate::slow_topic;
@@ -112,17 +113,20 @@ pub(crate) const IDS: u64 = 1_000_000_000;
 pub(crate) struct Member {
     pub(crate) node: ClusterTransport,
     pub(crate) context: Arc<Context>,
-    swim: Arc<Swim>,
+    engine: Arc<Engine>,
+    is_removed: bool,
     workload: JoinSet<()>,
     observers: JoinSet<()>,
 }
 
 impl Member {
+    /// With a `system`, the member runs `atomr::Cluster`.
     pub(crate) fn start(
         life: Life,
         node: ClusterTransport,
         addresses: [Address; MEMBERS],
         seeds: &[String],
+        system: Option<&ActorSystem>,
         journal: Arc<Journal>,
     ) -> Self {
         journal.write(Entry::Started(life));
@@ -130,14 +134,24 @@ impl Member {
         let context =
             Arc::new(Context { life, node: node.downgrade(), addresses, journal, gossip, ids });
         handlers::serve(&node, &context);
-        let swim = Arc::new(Swim::start(&node, lan(MEMBERS as u32)).unwrap());
-        swim.join_at(seeds).unwrap();
+        let engine = Arc::new(match system {
+            Some(system) => Engine::atomr(&node, seeds, system, &context),
+            None => Engine::swim(&node, seeds),
+        });
         let mut observers = JoinSet::new();
         observers.spawn(record_events(Arc::clone(&context), node.events()));
-        observers.spawn(record_state(Arc::clone(&context), Arc::clone(&swim)));
+        observers.spawn(record_state(Arc::clone(&context), Arc::clone(&engine)));
+        observers.spawn(Arc::clone(&engine).observe(Arc::clone(&context)));
         let workload =
-            workload::start(&context, swim.group(), Group::new(&node, &context.addresses));
-        Self { workload, node, context, swim, observers }
+            workload::start(&context, engine.group(), Group::new(&node, &context.addresses));
+        Self { workload, node, context, engine, is_removed: false, observers }
+    }
+
+    /// Waits until the membership has ended, and records that. Cancel-safe.
+    pub(crate) async fn removed(&mut self) {
+        let reason = self.engine.removed().await;
+        self.context.journal.write(Entry::Removed(format!("{reason:?}")));
+        self.is_removed = true;
     }
 
     /// See [`surge::cause`].
@@ -152,10 +166,14 @@ impl Member {
     pub(crate) async fn shut_down(mut self) {
         self.workload.shutdown().await;
         self.observers.shutdown().await;
-        self.swim.leave().await;
         let context = &self.context;
+        if !self.is_removed {
+            self.engine.leave(context).await;
+        }
         let has_backlog = <[usize; 2]>::from(slow_topic::PAIR).contains(&context.life.member);
         let backlog = if has_backlog { slow_topic::BACKLOG } else { 0.0 };
+        // A removed member is cut off or quarantined, so its tells cannot drain.
+        let backlog = if self.is_removed { DRAIN.as_secs_f64() } else { backlog };
         let operation = Operation {
             also: (0..MEMBERS).map(|other| (other, other)).collect(),
             limit: Some(DRAIN.as_secs_f64()),
@@ -193,6 +211,7 @@ async fn record_events(context: Arc<Context>, mut events: Events) {
             Event::PeerUp { peer, .. } => (EventKind::Up, Some(peer)),
             Event::PeerDown { peer, .. } => (EventKind::Down, Some(peer)),
             Event::PeerUnreachable { peer, .. } => (EventKind::Unreachable, Some(peer)),
+            Event::PeerQuarantined { peer, .. } => (EventKind::Quarantined, Some(peer)),
             Event::FrameRefused { .. } | Event::SocketFailed | Event::Missed { .. } => {
                 context.journal.write(Entry::Wrong(text));
                 continue;
@@ -206,7 +225,7 @@ async fn record_events(context: Arc<Context>, mut events: Events) {
 }
 
 /// Records each change of the view, and the usage once a second.
-async fn record_state(context: Arc<Context>, swim: Arc<Swim>) {
+async fn record_state(context: Arc<Context>, engine: Arc<Engine>) {
     let metrics = tokio::runtime::Handle::current().metrics();
     let others = (0..MEMBERS).filter(|member| *member != context.life.member);
     let peers: Vec<_> = others.map(|member| (member, context.peer(member))).collect();
@@ -214,10 +233,7 @@ async fn record_state(context: Arc<Context>, swim: Arc<Swim>) {
     loop {
         let (mut heap, mut tasks) = (usize::MAX, usize::MAX);
         for _ in 0..5 {
-            let mut view = View::default();
-            for id in swim.all_members() {
-                view.members[context.member_at(&id.address)] = Some(id.incarnation.0);
-            }
+            let mut view = engine.view(&context);
             for (member, peer) in &peers {
                 view.remotes[*member] = peer.connection().and_then(|connection| connection.remote);
                 let link = peer.stats().link.unwrap_or_default();

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use cluster_quic::{CallError, FlushError, MethodError, SendError, StreamError};
+use cluster_quic::{AssociationError, CallError, FlushError, MethodError, SendError, StreamError};
 use serde::{Deserialize, Serialize};
 
 use crate::journal::Seconds;
@@ -41,6 +41,9 @@ pub(crate) enum Kind {
     ResetUpload,
     Subscribe,
     FeedItem,
+    /// These two are those of `atomr::Cluster`.
+    Join,
+    Leave,
     Shutdown,
 }
 
@@ -95,6 +98,8 @@ pub(crate) enum Cause {
     PortClosed,
     /// The connection or the peer's process has ended.
     Broken,
+    /// One of the two nodes has quarantined the other.
+    Quarantined,
     /// None can.
     Wrong,
 }
@@ -115,6 +120,7 @@ impl From<CallError> for Failure {
         use CallError as E;
         let cause = match error {
             E::DeadlinePassed | E::Expired | E::NotConnected(_) | E::TooMany => Cause::Deadline,
+            E::Unreachable { reason: AssociationError::Quarantined, .. } => Cause::Quarantined,
             E::Unreachable { .. } => Cause::Unreachable,
             E::ConnectionLost(_) | E::ShuttingDown | E::Cancelled => Cause::Broken,
             _ => Cause::Wrong,
@@ -160,13 +166,14 @@ impl From<FlushError> for Failure {
     }
 }
 
-/// The workload stays far below the budgets, so only a node that shuts down may refuse a tell.
+/// The workload stays far below the budgets, so only a shutdown or a quarantine may refuse a tell.
 impl<T> From<SendError<T>> for Failure {
     fn from(error: SendError<T>) -> Self {
-        let ends = matches!(error, SendError::ShuttingDown(_));
-        Self {
-            unhandled: true,
-            ..Self::new(if ends { Cause::Broken } else { Cause::Wrong }, error)
-        }
+        let cause = match error {
+            SendError::ShuttingDown(_) => Cause::Broken,
+            SendError::Quarantined(_) => Cause::Quarantined,
+            _ => Cause::Wrong,
+        };
+        Self { unhandled: true, ..Self::new(cause, error) }
     }
 }

@@ -1,5 +1,5 @@
 //! The process of a member on a host. Each line of its standard input is a fault for it to cause, and it shuts
-//! down at their end.
+//! down at their end, or when its cluster has removed it.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use atomr_core::actor::ActorSystem;
 use cluster_quic::{Address, ClusterTransport, Config, DevCa, Runtime, Tcp};
 use kit::site::{DOMAIN, SEED_NAME};
 use serde::{Deserialize, Serialize};
@@ -48,6 +49,10 @@ async fn member() {
         of_panics.write(Entry::Wrong(panic.to_string()));
     }));
 
+    let system = match life.lease {
+        Some(_) => Some(ActorSystem::create("soak", Default::default()).await.unwrap()),
+        None => None,
+    };
     let ca = DevCa::load(certs).unwrap().unwrap();
     let identity = || ca.identity(&[format!("*.{DOMAIN}")]).unwrap();
     let host = |member: usize| format!("n{member}.{DOMAIN}");
@@ -58,13 +63,20 @@ async fn member() {
     let node = ClusterTransport::bind(config.build().unwrap(), &identity()).unwrap();
     let addresses = std::array::from_fn(|n| Address::new("soak", host(n), PORT).unwrap());
     let seeds = [format!("{SEED_NAME}:{PORT}")];
-    let mut member = Member::start(life, node, addresses, &seeds, Arc::clone(&journal));
+    let mut member =
+        Member::start(life, node, addresses, &seeds, system.as_ref(), Arc::clone(&journal));
     tokio::spawn(record_stalls(journal));
     println!("{UP}");
 
     let (sender, mut lines) = mpsc::unbounded_channel();
     std::thread::spawn(move || std::io::stdin().lines().try_for_each(|line| sender.send(line)));
-    while let Some(line) = lines.recv().await {
+    loop {
+        let line = tokio::select! {
+            biased;
+            () = member.removed() => None,
+            line = lines.recv() => line,
+        };
+        let Some(line) = line else { break };
         match serde_json::from_str(&line.unwrap()).unwrap() {
             Fault::Renewal(_) => {
                 member.node.renew(&identity()).unwrap();

@@ -6,7 +6,7 @@ use kit::Folder;
 
 use crate::check::trends::{Trend, trends};
 use crate::check::{Applied, History, Violation, violations};
-use crate::journal::{Entry, Seconds, Span, View};
+use crate::journal::{Entry, Life, Seconds, Span, View};
 use crate::operation::Outcome;
 use crate::runner::Plan;
 
@@ -41,7 +41,7 @@ pub(crate) fn conclude(plan: Plan, folder: Folder) {
             .rev()
             .for_each(|fault| println!("      near {}", describe(fault)));
     }
-    let (Plan { seed, minutes }, journal) = (plan, folder.display().to_string());
+    let (Plan { seed, minutes, .. }, journal) = (plan, folder.display().to_string());
     std::mem::forget(folder);
     panic!(
         "CLUSTER_QUIC_SEED={seed} CLUSTER_QUIC_MINUTES={minutes}: {counts:?}; the journal is in {journal}"
@@ -110,6 +110,16 @@ fn print_faults(history: &History) {
         "{all} processes, {stock} with stock socket buffers, stalled for {stalled:.1} s in all"
     );
     println!("{dead_letters} dead letters");
+    for process in &history.processes {
+        if let Some((at, reason)) = process.removal() {
+            let Life { member, incarnation, .. } = process.life;
+            let others = history.processes.iter().filter_map(|other| other.removal_of(process));
+            let first = others.fold(f64::NAN, f64::min);
+            println!(
+                "n{member}#{incarnation}: {reason} at {at:.1} s, removed by the others at {first:.1} s"
+            );
+        }
+    }
 }
 
 /// Prints those of the process that lives longest.

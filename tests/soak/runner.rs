@@ -8,6 +8,7 @@ use kit::Random;
 use tokio::time::sleep;
 
 use crate::MEMBERS;
+use crate::engine::Lease;
 use crate::journal::{Clock, Entry, Journal, Life, RUNNER, Reader, Seconds, View};
 use crate::schedule::{Fault, Schedule, Step};
 
@@ -18,6 +19,8 @@ const GIVE_UP: Seconds = 30.0;
 pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) minutes: u64,
+    /// `None` for SWIM.
+    pub(crate) lease: Option<Lease>,
 }
 
 impl Plan {
@@ -26,9 +29,24 @@ impl Plan {
         let plan = Self {
             seed: number("CLUSTER_QUIC_SEED", 1),
             minutes: number("CLUSTER_QUIC_MINUTES", minutes),
+            lease: None,
         };
         println!("seed {}, {} min", plan.seed, plan.minutes);
         plan
+    }
+
+    /// A short run has half of the default lease, so that a removal fits into it.
+    pub(crate) fn with_atomr(self) -> Self {
+        Self { lease: Some(Lease(if self.is_short() { 10.0 } else { 20.0 })), ..self }
+    }
+
+    fn is_short(self) -> bool {
+        self.minutes < 5
+    }
+
+    /// When the rolling restart is due. With a `Cluster` it takes longer, because each member waits for heartbeats.
+    fn end(self) -> Seconds {
+        self.minutes as f64 * 60.0 - if self.lease.is_some() { 15.0 } else { 0.0 }
     }
 
     /// A long run begins without faults: what a connection leaks shows only while the connection lasts.
@@ -62,11 +80,12 @@ pub(crate) trait World {
     fn lift(&mut self, fault: Fault);
 }
 
-/// A member's present process, and the last view in its journal.
+/// A member's present process, and what its journal last said.
 struct Watched {
     incarnation: u64,
     reader: Reader,
     view: View,
+    is_removed: bool,
 }
 
 struct Runner<'a, W> {
@@ -74,6 +93,7 @@ struct Runner<'a, W> {
     folder: &'a Path,
     journal: Journal,
     random: Random,
+    lease: Option<Lease>,
     lives: u64,
     members: [Option<Watched>; MEMBERS],
 }
@@ -88,7 +108,8 @@ struct Active {
 pub(crate) async fn run(world: impl World, plan: Plan, folder: &Path) {
     let journal = Journal::create(folder, RUNNER, world.clock());
     let (random, members) = (Random::new(!plan.seed), Default::default());
-    let mut runner = Runner { world, folder, journal, random, lives: 0, members };
+    let mut runner =
+        Runner { world, folder, journal, random, lease: plan.lease, lives: 0, members };
     let start = runner.begin(Fault::Start).await;
     runner.end(start);
     runner.settle().await;
@@ -98,7 +119,11 @@ pub(crate) async fn run(world: impl World, plan: Plan, folder: &Path) {
     runner.journal.write(Entry::Calm { began });
 
     let mut schedule = Schedule::new(plan.seed);
-    while runner.journal.now() < plan.minutes as f64 * 60.0 {
+    let removals = plan.lease.into_iter().flat_map(|lease| schedule.beyond_lease(lease));
+    for step in removals.take(if plan.is_short() { 1 } else { usize::MAX }) {
+        runner.step(step).await;
+    }
+    while runner.journal.now() < plan.end() {
         runner.step(schedule.next()).await;
     }
     for step in schedule.rolling_restart() {
@@ -160,33 +185,62 @@ impl<W: World> Runner<'_, W> {
         let (incarnation, seed) = (self.lives, self.random.next());
         let stock_buffers = self.random.chance(0.5);
         self.world.start(
-            Life { member, incarnation, seed, stock_buffers, pace: W::PACE, nodes: W::NODES },
+            Life {
+                member,
+                incarnation,
+                seed,
+                stock_buffers,
+                pace: W::PACE,
+                nodes: W::NODES,
+                lease: self.lease,
+            },
             new_ip,
         );
         let reader = Reader::open(self.folder, incarnation).unwrap();
-        self.members[member] = Some(Watched { incarnation, reader, view: View::default() });
+        self.members[member] =
+            Some(Watched { incarnation, reader, view: View::default(), is_removed: false });
     }
 
     fn view(&mut self, member: usize) -> &View {
-        let watched = self.members[member].as_mut().unwrap();
-        while let Some((_, entry)) = watched.reader.next_with("{\"View\"") {
-            if let Entry::View(view) = entry {
-                watched.view = view;
-            }
-        }
-        &watched.view
+        &self.read(member).view
     }
 
-    /// Waits until each member lists all, and is connected to the others.
-    async fn settle(&mut self) {
+    fn read(&mut self, member: usize) -> &Watched {
+        let watched = self.members[member].as_mut().unwrap();
+        while let Some((_, entry)) = watched.reader.next_with(&["{\"View\"", "{\"Removed\""]) {
+            match entry {
+                Entry::View(view) => watched.view = view,
+                Entry::Removed(_) => watched.is_removed = true,
+                _ => {}
+            }
+        }
+        watched
+    }
+
+    fn is_one_cluster(&mut self) -> bool {
         let all = self.members.each_ref().map(|member| member.as_ref().map(|m| m.incarnation));
-        let is_whole = |view: &View| {
-            view.members == all && view.remotes.iter().flatten().count() == MEMBERS - 1
-        };
+        (0..MEMBERS).all(|member| {
+            let view = self.view(member);
+            view.members == all
+                && !view.has_unreachable
+                && view.remotes.iter().flatten().count() == MEMBERS - 1
+        })
+    }
+
+    /// Waits until each member lists all, and is connected to the others. Restarts the removed ones, as a supervisor would.
+    async fn settle(&mut self) {
         let give_up = self.journal.now() + GIVE_UP;
-        while !(0..MEMBERS).all(|member| is_whole(self.view(member)))
-            && self.journal.now() < give_up
-        {
+        loop {
+            for member in 0..MEMBERS {
+                if self.read(member).is_removed {
+                    let fault = Fault::Restart { member, kill: false, new_ip: false };
+                    let restart = self.begin(fault).await;
+                    self.end(restart);
+                }
+            }
+            if self.is_one_cluster() || self.journal.now() >= give_up {
+                return;
+            }
             sleep(Duration::from_millis(100)).await;
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use kit::Random;
 use serde::{Deserialize, Serialize};
 
+use crate::engine::Lease;
 use crate::{MEMBERS, surge};
 
 /// The members that fall back to TCP, on real hosts. The others have only UDP.
@@ -57,6 +58,15 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
+    /// Whether it keeps a running `member` from the majority.
+    pub(crate) fn isolates(self, member: usize) -> bool {
+        match self {
+            Self::Pause(paused) => paused == member,
+            Self::Partition(side) => side.contains(&member),
+            _ => false,
+        }
+    }
+
     /// Whether it concerns the traffic between `a` and `b`.
     pub(crate) fn affects(self, (a, b): (usize, usize)) -> bool {
         match self {
@@ -102,6 +112,20 @@ impl Schedule {
             self.draw_round();
         }
         self.round.swap_remove(self.random.below(self.round.len()))
+    }
+
+    /// Faults that last until the majority has removed their members. The first cuts off the oldest member.
+    pub(crate) fn beyond_lease(&mut self, lease: Lease) -> [Step; 4] {
+        let random = &mut self.random;
+        let lasts = Duration::from_secs_f64(lease.removal() + lease.heartbeats(1));
+        let crash = Fault::Restart { member: mortal(random), kill: true, new_ip: false };
+        let two = Fault::Partition(random.pair(MEMBERS).into());
+        [Fault::Partition([0, 0]), pause(random), two, crash].map(|fault| Step {
+            fault,
+            lasts,
+            beside: None,
+            rest: Duration::ZERO,
+        })
     }
 
     /// The end of every run: each member in turn comes back with a new IP address, and one is killed for that.
@@ -167,7 +191,7 @@ impl Schedule {
     }
 }
 
-/// Member 0 lives until the rolling restart, so that its usage shows what all faults leave behind.
+/// Member 0 lives until the rolling restart, so that its usage shows what all faults leave behind. Only a lease can end it earlier.
 fn mortal(random: &mut Random) -> usize {
     1 + random.below(MEMBERS - 1)
 }

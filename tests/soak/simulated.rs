@@ -99,7 +99,8 @@ impl World for Simulation {
             std::array::from_fn(|n| Address::new("soak", HOST, socket(n).port()).unwrap());
         let seeds = addresses.each_ref().map(Address::to_string);
         let journal = Arc::new(Journal::create(&self.journal, life.incarnation, self.clock()));
-        self.members[life.member] = Some(Member::start(life, node, addresses, &seeds, journal));
+        self.members[life.member] =
+            Some(Member::start(life, node, addresses, &seeds, None, journal));
     }
 
     async fn stop(&mut self, member: usize, kill: bool) {

@@ -17,6 +17,7 @@ pub(super) fn check(history: &History, excuses: &Excuses, found: &mut Vec<Violat
                 EventKind::Up => (excuses.may_replace(pair, *at), "new connection"),
                 EventKind::Down => (excuses.may_break(pair, &span), "disconnected"),
                 EventKind::Unreachable => (excuses.may_be_unreachable(pair, &span), "false alarm"),
+                EventKind::Quarantined => (excuses.may_quarantine(pair, &span), "quarantined"),
                 EventKind::Other => continue,
             };
             if !excused {

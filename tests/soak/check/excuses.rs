@@ -15,11 +15,15 @@
 //!
 //! Members with TCP cannot tell a partition or a member that starts from a UDP outage, so these may also move them to TCP.
 //!
+//! With `atomr::Cluster`, a pause or partition that outlasts the lease removes its members. From then on, that counts as their restart.
+//! Only such a member and a killed one may be quarantined.
+//!
 //! A starved host gets no allowance. Only the stalls that a process has measured count, for as long as they lasted.
 
 use super::ledger::Handled;
 use super::{Applied, History};
 use crate::MEMBERS;
+use crate::engine::Lease;
 use crate::journal::{Entry, Seconds, Span};
 use crate::operation::{Kind, Operation};
 use crate::schedule::{Fault, WITH_TCP};
@@ -59,6 +63,7 @@ struct Effects {
     loses_tells: Option<Span>,
     splits_cluster: Option<Span>,
     loses_packets: Option<Span>,
+    quarantines: Option<Span>,
 }
 
 impl Effects {
@@ -71,12 +76,15 @@ impl Effects {
             loses_tells: None,
             splits_cluster: None,
             loses_packets: None,
+            quarantines: None,
         }
     }
 }
 
 pub(super) struct Excuses {
     effects: Vec<Effects>,
+    /// When a member may not have heard the majority.
+    isolations: Vec<(Fault, Span)>,
     /// By member, in order.
     stalls: [Vec<Span>; MEMBERS],
     /// Who moved how many bytes, in large messages.
@@ -102,8 +110,12 @@ fn covered(span: &Span, parts: impl Iterator<Item = Span>) -> Seconds {
 
 impl Excuses {
     pub(super) fn new(history: &History, handled: &Handled) -> Self {
-        let mut this =
-            Self { effects: Vec::new(), stalls: Default::default(), transfers: Vec::new() };
+        let mut this = Self {
+            effects: Vec::new(),
+            isolations: Vec::new(),
+            stalls: Default::default(),
+            transfers: Vec::new(),
+        };
         let mut faults = history.faults.clone();
         for process in &history.processes {
             let member = process.life.member;
@@ -126,6 +138,19 @@ impl Excuses {
                     _ => {}
                 }
             }
+        }
+        for process in &history.processes {
+            let Some((learnt, _)) = process.removal() else { continue };
+            let others = history.processes.iter().filter_map(|other| other.removal_of(process));
+            // A node quarantines before it publishes the removal.
+            let start = others.fold(learnt, f64::min) - PROMPT;
+            let end = history.successor(process).map_or(learnt, |next| next.span().start);
+            let fault = Fault::Restart { member: process.life.member, kill: true, new_ip: false };
+            faults.push(Applied { fault, applied: start, span: start..end });
+        }
+        for Applied { fault, span, .. } in &faults {
+            let recovery = if matches!(fault, Fault::Pause(_)) { PROMPT } else { RECOVERY };
+            this.isolations.push((*fault, span.start..span.end + recovery));
         }
         this.effects = faults.iter().map(|fault| this.effects_of(fault, history)).collect();
         for Applied { fault, span, .. } in &history.faults {
@@ -179,7 +204,7 @@ impl Excuses {
                 loses_tells: Some(start..f64::MAX),
                 ..disconnect(f64::from(u32::MAX), RECOVERY)
             },
-            Fault::Restart { .. } => {
+            Fault::Restart { kill, .. } => {
                 let is_outage = |other: &&Applied| {
                     other.fault == Fault::DnsOutage && overlap(&other.span, span)
                 };
@@ -187,7 +212,9 @@ impl Excuses {
                     Some(outage) => disconnect(outage.span.end, HEALING),
                     None => disconnect(end, RECOVERY),
                 };
-                Effects { loses_tells: effects.breaks.clone(), ..effects }
+                let quarantines =
+                    effects.breaks.clone().filter(|_| kill && history.lease().is_some());
+                Effects { loses_tells: effects.breaks.clone(), quarantines, ..effects }
             }
             Fault::NewIp(_) => disconnect(*applied, RECOVERY),
             Fault::Pause(_) => silence(IDLE_TIMEOUT, PROMPT),
@@ -269,6 +296,20 @@ impl Excuses {
 
     pub(super) fn may_lose_tells(&self, pair: Pair, span: &Span) -> bool {
         self.spans(pair, |e| &e.loses_tells).any(|loses| overlap(&loses, span))
+    }
+
+    pub(super) fn may_quarantine(&self, pair: Pair, span: &Span) -> bool {
+        self.spans(pair, |e| &e.quarantines).any(|quarantine| overlap(&quarantine, span))
+    }
+
+    /// Whether `member` was cut off or did not run for its whole lease. Its last renewal and its check may each be a heartbeat off.
+    pub(super) fn may_lose_lease(&self, member: usize, at: Seconds, lease: Lease) -> bool {
+        let span = at - lease.0..at;
+        let own = self.isolations.iter().filter(|(fault, _)| fault.isolates(member));
+        let silences = own
+            .map(|(_, span)| span.clone())
+            .chain(self.stalls(&[member], &span).collect::<Vec<_>>());
+        covered(&span, silences) >= lease.0 - lease.heartbeats(2)
     }
 
     pub(super) fn may_be_split(&self, at: Seconds) -> bool {

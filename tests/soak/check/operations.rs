@@ -45,6 +45,10 @@ fn broken_rule(
                 (pairs.any(|pair| excuses.may_be_unreachable(*pair, span)), "false alarm")
             }
             Cause::PortClosed => (excuses.may_be_unreachable(pair, span), "false alarm"),
+            Cause::Quarantined if to_group => {
+                (pairs.any(|pair| excuses.may_quarantine(*pair, span)), "quarantined")
+            }
+            Cause::Quarantined => (excuses.may_quarantine(pair, &exposed), "quarantined"),
             Cause::Wrong => (false, "wrong result"),
             Cause::Broken if is_tell => (excuses.may_lose_tells(pair, &exposed), "lost tell"),
             Cause::Broken => (excuses.may_break(pair, &exposed), "broken"),

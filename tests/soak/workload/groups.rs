@@ -12,7 +12,7 @@ use crate::payload::Request;
 
 pub(crate) const QUORUM: usize = 3;
 
-/// `members` are those of SWIM, and `replicas` are all that there should be.
+/// `members` are those of the membership, and `replicas` are all that there should be.
 pub(super) async fn run(mut worker: Worker, members: Group, replicas: Group) {
     loop {
         worker.rest(0, 300).await;
