@@ -1,55 +1,55 @@
-//! Two typed atomr actors on two nodes answer each other, and one notices that the other stops.
+//! A typed atomr actor asks one on another node, and notices that it stops.
 //!
 //! ```text
 //! cargo run --example atomr_actors
 //! ```
 
-use atomr_core::prelude::{Actor, ActorPath, ActorRef, ActorSystem, Context, Props, async_trait};
-use cluster_quic::atomr::{RemoteActors, remote_sender};
+use std::time::Duration;
+
+use atomr_core::prelude::{Actor, ActorPath, ActorSystem, Context, Props, async_trait};
+use cluster_quic::atomr::{ActorHandle, RemoteActors, ReplyTo};
 use cluster_quic::{ClusterTransport, Config, DevCa, Identity};
 use serde::{Deserialize, Serialize};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 #[derive(Serialize, Deserialize)]
-struct Question(u64);
-
-#[derive(Serialize, Deserialize)]
-struct Answer(u64);
+struct Double(u64, ReplyTo<u64>);
 
 struct Doubler;
 
 #[async_trait]
 impl Actor for Doubler {
-    type Msg = Question;
+    type Msg = Double;
 
-    async fn handle(&mut self, ctx: &mut Context<Self>, Question(n): Question) {
+    async fn handle(&mut self, _: &mut Context<Self>, Double(n, reply): Double) {
         println!("node b: what is twice {n}?");
-        if let Some(asker) = remote_sender(ctx.sender()) {
-            asker.tell(Answer(2 * n));
-        }
+        reply.send(2 * n);
     }
 }
 
 struct Asker {
     remote: RemoteActors,
-    doubler: ActorRef<Question>,
+    doubler: ActorHandle<Double>,
 }
 
 #[async_trait]
 impl Actor for Asker {
-    type Msg = Answer;
+    type Msg = u64;
 
     async fn pre_start(&mut self, ctx: &mut Context<Self>) {
-        self.remote.expose_actor(ctx.self_ref().clone()); // so that answers find it
         self.remote.watch(ctx, &self.doubler);
-        self.doubler.tell_from(Question(1), ctx.self_ref().into());
     }
 
-    async fn handle(&mut self, ctx: &mut Context<Self>, Answer(n): Answer) {
-        println!("node a: it is {n}");
-        match n {
-            0..10 => self.doubler.tell_from(Question(n), ctx.self_ref().into()),
+    async fn handle(&mut self, ctx: &mut Context<Self>, n: u64) {
+        let ask = self.doubler.ask(|reply| Double(n, reply), Duration::from_secs(5));
+        let twice = ask.await.unwrap_or_else(|error| {
+            eprintln!("node a: {error}");
+            std::process::exit(1);
+        });
+        println!("node a: it is {twice}");
+        match twice {
+            0..10 => ctx.self_ref().tell(twice),
             _ => self.doubler.stop(),
         }
     }
@@ -77,8 +77,8 @@ async fn main() -> Result<()> {
     a.on_tell_sink(&remote_a)?;
     b.on_tell_sink(&remote_b)?;
 
-    let doubler = remote_a.actor_selection(&format!("{}/user/doubler", b.address()))?;
+    let doubler = remote_a.handle_at(&format!("{}/user/doubler", b.address()))?;
     let asker = move || Asker { remote: remote_a.clone(), doubler: doubler.clone() };
-    system_a.actor_of(Props::create(asker), "asker")?;
+    system_a.actor_of(Props::create(asker), "asker")?.tell(1);
     std::future::pending().await
 }

@@ -10,7 +10,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use atomr_core::prelude::{Actor, ActorSystem, Context, Props, async_trait};
-use cluster_quic::atomr::{Cluster, remote_sender};
+use cluster_quic::atomr::{Cluster, ReplyTo};
 use cluster_quic::{ClusterSecret, ClusterTransport, Config};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -23,44 +23,29 @@ type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 /// Short, so that the takeover is quick. A member that is paused for this long is removed too, so the default is 20 s.
 const LEASE: Duration = Duration::from_secs(3);
 
+/// How often each member increments the counter, and how long it waits for the reply.
+const PERIOD: Duration = Duration::from_millis(500);
+
 /// Runs on every member, but serves only on the oldest. The count is in memory, so it is lost with its process.
 struct Counter {
     cluster: Cluster,
     count: u64,
 }
 
+/// The reply is the new count.
 #[derive(Serialize, Deserialize)]
-struct Increment;
-
-#[derive(Serialize, Deserialize)]
-struct Counted {
-    count: u64,
-    by: String,
-}
+struct Increment(ReplyTo<u64>);
 
 #[async_trait]
 impl Actor for Counter {
     type Msg = Increment;
 
-    async fn handle(&mut self, ctx: &mut Context<Self>, _: Increment) {
+    async fn handle(&mut self, _: &mut Context<Self>, Increment(reply): Increment) {
         // Check for each message: this process may have been paused, and replaced meanwhile.
         if self.cluster.is_oldest() {
             self.count += 1;
-            if let Some(client) = remote_sender(ctx.sender()) {
-                client.tell(Counted { count: self.count, by: self.cluster.address().to_string() });
-            }
+            reply.send(self.count);
         }
-    }
-}
-
-struct Client;
-
-#[async_trait]
-impl Actor for Client {
-    type Msg = Counted;
-
-    async fn handle(&mut self, _: &mut Context<Self>, Counted { count, by }: Counted) {
-        println!("gets count {count} from {by}");
     }
 }
 
@@ -78,20 +63,19 @@ async fn member(secret: ClusterSecret) -> Result {
     let (actors, handle) = (cluster.actors(), cluster.clone());
     let counter = Props::create(move || Counter { cluster: handle.clone(), count: 0 });
     actors.expose_actor(system.actor_of(counter, "counter")?);
-    let client = system.actor_of(Props::create(|| Client), "client")?;
-    actors.expose_actor(client.clone());
 
-    let mut ticks = interval(Duration::from_millis(500));
+    let mut ticks = interval(PERIOD);
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
             removal = cluster.removed() => return Err(removal.into()),
             _ = input.next_line() => return Ok(cluster.leave().await?),
         }
-        // The other members are the clients. An increment that goes to a dead member is lost.
-        if let Some(oldest) = cluster.oldest().filter(|it| it.address != cluster.address()) {
-            let counter = actors.actor_selection(&format!("{}/user/counter", oldest.address))?;
-            counter.tell_from(Increment, (&client).into());
+        let Some(oldest) = cluster.oldest() else { continue };
+        let counter = actors.handle_at(&format!("{}/user/counter", oldest.address))?;
+        // The asks fail while the oldest member is dead but not yet removed.
+        if let Ok(count) = counter.ask(Increment, PERIOD).await {
+            println!("gets count {count} from {}", oldest.address);
         }
     }
 }
@@ -130,7 +114,7 @@ async fn demo(members: &mut HashMap<String, Child>) -> Result {
         Ok((client, line.rsplit_once(" from ").ok_or("unexpected output")?.1.into()))
     };
     let (mut clients, mut oldest, mut responses) = (HashSet::new(), String::new(), 0);
-    while clients.len() < 2 || responses < 4 {
+    while clients.len() < 3 || responses < 6 {
         let (client, server) = response().await?;
         clients.insert(client);
         (oldest, responses) = (server, responses + 1);
