@@ -64,6 +64,9 @@ const TERMINATED: &str = "atomr/terminated";
 const REPLY: &str = "atomr/reply";
 const NO_REPLY: &str = "atomr/no-reply";
 
+/// The target path of all replies, and the sender of each ask. No actor has it.
+const ASK_PATH: &str = "/temp/ask";
+
 /// The actors of one [`ActorSystem`] on this node, and those that they can reach on other nodes.
 ///
 /// 1. [`expose_actor`](Self::expose_actor) lets other nodes send to an actor of this node.
@@ -244,9 +247,10 @@ impl RemoteActors {
                 Address::try_from(&actor.path().address).map_err(SelectionError::Address)?;
             return Ok(ActorHandle::new(&self.inner, &address, &path));
         }
-        if !actor.is_terminated()
-            && self.inner.local::<M>(&path).is_none_or(|it| it.is_terminated())
-        {
+        // A predecessor of the same name may still look alive. Only clones of one reference share the memory of their path.
+        let is_exposed =
+            self.inner.local::<M>(&path).is_some_and(|it| std::ptr::eq(it.path(), actor.path()));
+        if !is_exposed && !actor.is_terminated() {
             self.expose_actor(actor.clone());
         }
         Ok(ActorHandle::new(&self.inner, &self.inner.own, &path))
@@ -255,17 +259,22 @@ impl RemoteActors {
     /// Returns a reference for replying to the actor that sent the present message, on this node or another. `M` is the type of its
     /// messages. Pass `ctx.sender()`.
     ///
-    /// The sender must have sent with `tell_from`, and must be [exposed](Self::expose_actor) on its node. `None` if the message has
-    /// no sender, or one of this node that is not exposed with this type.
+    /// The sender must have sent with `tell_from`, or the result is `None`. It must be [exposed](Self::expose_actor) on its node, or
+    /// the reply is reported lost.
     pub fn sender<M: Serialize + Send + 'static>(&self, sender: &Sender) -> Option<ActorRef<M>> {
-        match sender.local() {
-            Some(local) => self.inner.local(&local.path().to_string_without_address()),
-            None => remote_sender(sender),
-        }
+        let Some(actor) = sender.local() else { return remote_sender(sender) };
+        // A sender of this node can also name a remote actor in its place.
+        let address = if actor.is_remote() {
+            &Address::try_from(&actor.path().address).ok()?
+        } else {
+            &self.inner.own
+        };
+        Some(typed(Arc::new(self.inner.remote(address, &actor.path().to_string_without_address()))))
     }
 
     /// Returns the message of a [dead letter](ClusterTransport::on_dead_letter), for example to send it to another actor. `None` if
-    /// the letter was not for an actor whose messages are of type `M`.
+    /// the letter was not for an actor whose messages are of type `M`. Also `None` for the message of an [ask](ActorHandle::ask), whose
+    /// caller gets the error and may ask again.
     ///
     /// # Errors
     /// [`FrameError`], if the message was lost because it could not be encoded or was too large.
@@ -273,7 +282,9 @@ impl RemoteActors {
         &self,
         letter: &DeadLetter<'_>,
     ) -> Option<Result<M, FrameError>> {
-        (letter.tell.manifest == type_name::<M>()).then(|| self.inner.decode(letter.tell.payload))
+        let tell = &letter.tell;
+        let is_told = tell.manifest == type_name::<M>() && tell.sender_path != Some(ASK_PATH);
+        is_told.then(|| self.inner.decode(tell.payload))
     }
 
     /// Watches `target`, as `ctx.watch` does for actors of the same node. atomr's own `ctx.watch` does nothing for
@@ -405,6 +416,9 @@ impl Inner {
 
     /// The sender of a message from the node at `from`. It may be on any node.
     fn sender(&self, from: &Address, path: &str) -> Sender {
+        if path == ASK_PATH {
+            return Sender::None;
+        }
         let (address, path) = match path.starts_with('/') {
             true => (from.clone(), path),
             false => match split(path) {

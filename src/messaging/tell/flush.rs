@@ -96,7 +96,7 @@ impl Peer {
         let mut until = vec![0; self.0.lanes.len()];
         until[lane] = self.0.lanes[lane].positions().1;
         Ok(async move {
-            let settled = pin!(async { receipt.wait().await.clone() });
+            let settled = pin!(async { receipt.wait().await.clone().map(drop) });
             let result = peer.unless_cycle(settled, || Goal::Flush(until.clone())).await;
             result.map_err(Unconfirmed::Cycle)?.map_err(Unconfirmed::Lost)
         })

@@ -349,7 +349,12 @@ impl TellLane {
         let (frames, bytes) = q.acknowledge(next);
         let failed = q.note_failed(frames, bytes);
         // The peer acknowledges failed tells apart from the others. If it has not, any of these may be the failed one.
-        q.receipts.settle(next, (failed.frames > 0).then_some(LostReason::HandlerFailed), next);
+        let outcome = if failed.frames > 0 {
+            Err(LostReason::HandlerFailed)
+        } else {
+            Ok(q.pairs.incarnation())
+        };
+        q.receipts.settle(next, outcome, next);
         q.totals.acked_frames += frames - failed.frames;
         q.totals.acked_bytes += bytes - failed.bytes;
         self.freed(q);

@@ -191,7 +191,7 @@ impl Queue {
     /// Gives up the frames before `next`.
     pub(super) fn lose(&mut self, next: u64, reason: LostReason) -> Option<Loss> {
         let sent = self.sent.min(next).saturating_sub(self.acked);
-        self.receipts.settle(next, Some(reason), self.sent);
+        self.receipts.settle(next, Err(reason), self.sent);
         let mut chunks = Vec::new();
         let (frames, bytes) = self.take_before(next, |gone, _| chunks.push(gone.bytes));
         let lost = &mut self.totals.lost[reason as usize];

@@ -7,9 +7,10 @@ use tokio::sync::SetOnce;
 
 use super::Cause;
 use crate::telemetry::event::LostReason;
+use crate::wire::address::Incarnation;
 
-/// Set when its tell is acknowledged or lost.
-pub(crate) type Receipt = Arc<SetOnce<Result<(), LostTell>>>;
+/// Set when its tell is lost, or to the incarnation of the peer that has acknowledged it.
+pub(crate) type Receipt = Arc<SetOnce<Result<Option<Incarnation>, LostTell>>>;
 
 #[derive(Debug, Clone)]
 pub(crate) struct LostTell {
@@ -37,12 +38,17 @@ impl Receipts {
         }
     }
 
-    /// The tells before `next` are handled, or `lost`. Those before `sent` were sent.
-    pub(super) fn settle(&mut self, next: u64, lost: Option<LostReason>, sent: u64) {
+    /// The tells before `next` were handled by an incarnation, or are lost. Those before `sent` were sent.
+    pub(super) fn settle(
+        &mut self,
+        next: u64,
+        outcome: Result<Option<Incarnation>, LostReason>,
+        sent: u64,
+    ) {
         let settled = self.0.partition_point(|(number, _)| *number < next);
         for (number, receipt) in self.0.drain(..settled) {
-            let lost = lost.map(|reason| LostTell { reason, cause: None, sent: number < sent });
-            let _ = receipt.set(lost.map_or(Ok(()), Err));
+            let lost = |reason| LostTell { reason, cause: None, sent: number < sent };
+            let _ = receipt.set(outcome.map_err(lost));
         }
         if self.0.is_empty() {
             self.0.shrink_to_fit();

@@ -42,6 +42,11 @@ pub(crate) struct Pairs {
 }
 
 impl Pairs {
+    /// The peer's present incarnation.
+    pub(crate) fn incarnation(&self) -> Option<Incarnation> {
+        self.incarnation
+    }
+
     /// `all`: the lane's figures over all pairs.
     pub(crate) fn with_current(&self, all: &LaneStats) -> PairStats {
         let (former_pairs, former) = self.former.as_deref().copied().unwrap_or_default();

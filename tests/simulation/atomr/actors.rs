@@ -126,6 +126,34 @@ async fn shards_reply_to_a_sender_on_any_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn reply_goes_to_the_remote_actor_that_a_local_sender_has_named() {
+    let (_simulation, [a, b]) = nodes(Link::new()).await;
+    let actors = a.actors.clone();
+    let shard =
+        a.spawn("shard", move |ctx, key: u32| actors.sender(ctx.sender()).unwrap().tell(key));
+    let [(_, at_a), (_, mut at_b)] = [&a, &b].map(|node| node.inbox::<u32>("client"));
+    shard.tell_from(7, (&*a.handle::<u32>(1, "client")).into());
+    sleep(secs(1)).await;
+    assert_eq!((at_a.len(), at_b.try_recv()), (0, Ok(7)));
+}
+
+/// Its predecessor's mailbox closes only after the name is free. Here two systems stand for that moment.
+#[tokio::test(start_paused = true)]
+async fn handle_of_exposes_an_actor_that_has_the_path_of_another() {
+    let (_simulation, [a, other]) = nodes(Link::new()).await;
+    let (_, before) = a.inbox::<u32>("worker");
+    let (successor, mut after) = other.inbox::<u32>("worker");
+    a.actors.handle_of(&successor).unwrap().tell(7);
+    sleep(secs(1)).await;
+    assert_eq!((before.len(), after.try_recv()), (0, Ok(7)));
+
+    let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
+    let exposed_once = tasks();
+    a.actors.handle_of(&successor.clone()).unwrap();
+    assert_eq!(tasks(), exposed_once);
+}
+
+#[tokio::test(start_paused = true)]
 async fn send_remote_to_the_own_address_reaches_the_sink_in_order() {
     let simulation = Simulation::new(1, Link::new());
     let node = simulation.start(Config::builder("sys").build().unwrap(), "a").unwrap();

@@ -78,6 +78,39 @@ async fn ask_fails_at_once_with_its_cause_on_any_node() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn hook_reroutes_a_forwarded_ask_but_not_one_that_has_failed() {
+    let (_simulation, nodes) = nodes::<2>(Link::new()).await;
+    let a = &nodes[0];
+    a.spawn("spare", |_, reply: Question| reply.send("rerouted".into()));
+    let (actors, spare) = (a.actors.clone(), a.handle::<Question>(0, "spare"));
+    let hook = a.transport.on_dead_letter(move |letter| {
+        if let Some(message) = actors.decode_dead_letter(&letter) {
+            spare.tell(message.unwrap());
+        }
+    });
+    hook.unwrap();
+    for host in 0..2 {
+        let nobody = a.handle::<Question>(host, "nobody");
+        assert_eq!(nobody.ask(|reply| reply, LONG).await, Err(CallError::NoHandler));
+        let name = format!("forwards-{host}");
+        a.spawn(&name, move |_, reply| nobody.tell(reply));
+        assert_eq!(a.handle(0, &name).ask(|it: Question| it, LONG).await.unwrap(), "rerouted");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn ask_that_is_first_polled_after_a_restart_fails_at_once() {
+    let (simulation, [a, b]) = nodes(Link::new()).await;
+    let _inbox = b.inbox::<Question>("slow");
+    let ask = a.handle(1, "slow").ask(|reply: Question| reply, LONG);
+    sleep(secs(1)).await;
+    simulation.crash(&address(1));
+    let _restarted = Node::start(&simulation, 1).await;
+    sleep(secs(10)).await;
+    assert_eq!(ask.await, Err(CallError::ConnectionLost(AssociationError::Reset)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn ask_fails_with_its_cause_at_the_deadline() {
     let (simulation, [a, b]) = nodes(Link::new()).await;
     let letters = b.dead_letters();

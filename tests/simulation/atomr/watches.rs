@@ -104,6 +104,34 @@ async fn watches_outlast_a_reconnect_even_if_the_other_node_has_forgotten_them()
 }
 
 #[tokio::test(start_paused = true)]
+async fn requests_that_expire_before_the_first_connection_are_repeated() {
+    let simulation = Simulation::new(1, Link::new());
+    let a = Node::with(
+        &simulation,
+        0,
+        Config::builder("sys").retention(secs(2)).idle_timeout(secs(30)),
+    )
+    .await;
+    let b = Node::start(&simulation, 1).await;
+    let (target, _inbox) = b.inbox::<u8>("target");
+    simulation.partition(&address(0), &address(1));
+    let watchers = Watchers::start(&a, 1, 100).await;
+    simulation.heal(&address(0), &address(1));
+    sleep(secs(30)).await;
+    assert_eq!(watchers.terminations(), 0);
+    target.stop();
+    sleep(secs(1)).await;
+    assert_eq!(watchers.terminations(), 100);
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_on_the_own_node_needs_no_sink() {
+    let (_simulation, [a]) = nodes(Link::new()).await;
+    a.transport.remove_handler(cluster_quic::HandlerId::Tells);
+    assert_eq!(Watchers::start(&a, 0, 1).await.terminations(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn all_watchers_are_told_beside_those_of_a_crashed_node() {
     let (simulation, [a, b, crashed]) = nodes(Link::new()).await;
     let (target, _inbox) = b.inbox::<u8>("target");

@@ -19,7 +19,7 @@ use tokio::time::sleep_until;
 use super::handle::{ActorHandle, receiver};
 use super::incoming::{no_receiver, undecodable};
 use super::remote::{RemoteActor, encode};
-use super::{Inner, NO_REPLY, REPLY};
+use super::{ASK_PATH, Inner, NO_REPLY, REPLY};
 use crate::error::{AssociationError, CallError};
 use crate::messaging::sink::Undelivered;
 use crate::messaging::tell::flush::Unconfirmed;
@@ -31,9 +31,6 @@ use crate::util::text::{MAX_ERROR_BYTES, escape_truncated};
 use crate::wire::address::{Address, Incarnation};
 use crate::wire::codec;
 use crate::wire::frame::{self, RemoteTellRef};
-
-/// The target path of all replies.
-const REPLY_PATH: &str = "/temp/ask";
 
 /// The encoded reply, or why none will come.
 type Reply = Result<Vec<u8>, String>;
@@ -52,6 +49,9 @@ struct AskId {
 
 /// The right to reply to an [ask](ActorHandle::ask) with an `R`. It can be kept for later, and forwarded in a message to an actor on
 /// any node. If it is dropped instead, the ask fails at once.
+///
+/// Serializing it counts as forwarding. If the forwarded message is lost, the ask fails only at its deadline, unless the forwarding
+/// node [decodes the dead letter](super::RemoteActors::decode_dead_letter), and then reroutes or drops it.
 #[must_use = "dropping it fails the ask"]
 pub struct ReplyTo<R> {
     ask: AskId,
@@ -71,7 +71,7 @@ impl<R> ReplyTo<R> {
     where
         R: Serialize,
     {
-        let asker = self.actors.remote(&self.ask.node, REPLY_PATH);
+        let asker = self.actors.remote(&self.ask.node, ASK_PATH);
         let mut payload = self.header();
         let encoded = codec::encode(&reply, &mut payload);
         let tell = asker.tell(REPLY, &payload);
@@ -79,7 +79,7 @@ impl<R> ReplyTo<R> {
             Ok(_) => _ = asker.send(&tell, None),
             Err(error) => {
                 self.refuse(&format!("the reply cannot be sent: {error}"));
-                asker.report_unencoded(REPLY, error);
+                asker.report_unencoded(&asker.tell(REPLY, &[]), error);
             }
         }
         self.is_spent.store(true, Ordering::Relaxed);
@@ -97,7 +97,7 @@ impl<R> ReplyTo<R> {
     fn refuse(&self, reason: &str) {
         let mut payload = self.header();
         payload.put_slice(reason.as_bytes());
-        let asker = self.actors.remote(&self.ask.node, REPLY_PATH);
+        let asker = self.actors.remote(&self.ask.node, ASK_PATH);
         let tell = asker.tell(NO_REPLY, &payload);
         // A member could name any number of nodes. If this is not sent, the ask fails at its deadline.
         if self.ask.node == self.actors.own {
@@ -199,7 +199,8 @@ impl<M: Serialize + Send + 'static> ActorHandle<M> {
     /// | [`Encode`](CallError::Encode), [`TooLarge`](CallError::TooLarge), [`Decode`](CallError::Decode) | The message cannot be sent, or the reply cannot be read. |
     /// | [`Failed`](CallError::Failed) | The `ReplyTo` was dropped, for example because the actor stopped or panicked. Or the reply cannot be sent. |
     /// | [`ConnectionLost`](CallError::ConnectionLost), [`ShuttingDown`](CallError::ShuttingDown) | The actor's node has restarted, or this node is shutting down. |
-    /// | [`Unreachable`](CallError::Unreachable) | The actor's node has shut down, or was downed and removed. After `timeout`: it cannot be reached. |
+    /// | [`Unreachable`](CallError::Unreachable) | The actor's node was downed and removed, or has shut down after it got the message. After `timeout`: it cannot be reached. |
+    /// | [`NotConnected`](CallError::NotConnected) | The message has waited for `retention`, as for the next process of a node that has shut down. |
     /// | [`DeadlinePassed`](CallError::DeadlinePassed) | No reply has come. |
     pub fn ask<R>(&self, message: impl FnOnce(ReplyTo<R>) -> M, timeout: Duration) -> Ask<R>
     where
@@ -213,9 +214,14 @@ impl<M: Serialize + Send + 'static> ActorHandle<M> {
         let message = message(ReplyTo::new(id, Arc::clone(&self.actors)));
         let actor = Arc::clone(&self.actor);
         let receipt = Receipt::default();
-        let sent = match encode(&message) {
-            Ok(payload) => actor.send(&actor.tell(type_name::<M>(), &payload), Some(&receipt)),
-            Err(error) => Err(actor.report_unencoded(type_name::<M>(), error)),
+        let as_ask = |payload| RemoteTellRef {
+            sender_path: Some(ASK_PATH),
+            ..actor.tell(type_name::<M>(), payload)
+        };
+        let payload = encode(&message);
+        let sent = match &payload {
+            Ok(payload) => actor.send(&as_ask(payload), Some(&receipt)),
+            Err(error) => Err(actor.report_unencoded(&as_ask(&[]), error.clone())),
         };
         Ask(Box::pin(async move {
             sent?;
@@ -240,11 +246,13 @@ async fn failure(actor: &RemoteActor, receipt: &Receipt) -> CallError {
     let Some(peer) = actor.peer.get().filter(|_| actor.local.is_none()) else {
         return std::future::pending().await;
     };
-    if let Err(lost) = receipt.wait().await {
-        let cause = lost.cause.as_deref().cloned();
-        return cause.unwrap_or_else(|| unconfirmed(Unconfirmed::Lost(lost.clone()), peer));
-    }
-    let process = peer.0.status().incarnation;
+    let process = match receipt.wait().await {
+        Ok(process) => *process,
+        Err(lost) => {
+            let cause = lost.cause.as_deref().cloned();
+            return cause.unwrap_or_else(|| unconfirmed(Unconfirmed::Lost(lost.clone()), peer));
+        }
+    };
     loop {
         let changed = peer.0.changed.notified();
         {

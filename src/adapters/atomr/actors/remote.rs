@@ -135,8 +135,12 @@ impl RemoteActor {
     }
 
     /// Reports a message as lost that has no payload because of `error`, and returns that as its cause.
-    pub(super) fn report_unencoded(&self, manifest: &str, error: FrameError) -> CallError {
-        self.report(&self.tell(manifest, &[]), LostReason::Unsendable, CallError::unsendable(error))
+    pub(super) fn report_unencoded(
+        &self,
+        tell: &RemoteTellRef<'_>,
+        error: FrameError,
+    ) -> CallError {
+        self.report(tell, LostReason::Unsendable, CallError::unsendable(error))
     }
 
     fn report(&self, tell: &RemoteTellRef<'_>, reason: LostReason, cause: CallError) -> CallError {
@@ -161,9 +165,12 @@ impl RemoteActor {
 
     /// Sends a manifest of death watch, about the actor at the path `other`.
     pub(super) fn notify(&self, manifest: &str, other: &str) {
-        match self
-            .queue(&RemoteTellRef { sender_path: Some(other), ..self.tell(manifest, &[]) }, None)
-        {
+        let tell = RemoteTellRef { sender_path: Some(other), ..self.tell(manifest, &[]) };
+        if let Some(actors) = self.local.as_ref().and_then(Weak::upgrade) {
+            let _never_refused = actors.receive(&actors.own, tell, None);
+            return;
+        }
+        match self.queue(&tell, None) {
             // An ended association needs no death watch.
             Ok(()) | Err(SendError::ShuttingDown(()) | SendError::Quarantined(())) => {}
             Err(error) => self.log_not_sent(manifest, &error),
@@ -201,7 +208,7 @@ impl RemoteRef for RemoteActor {
                 return;
             }
         };
-        self.report_unencoded(&manifest, error);
+        self.report_unencoded(&self.tell(&manifest, &[]), error);
     }
 
     fn tell_system(&self, message: RemoteSystemMsg) {

@@ -1,6 +1,7 @@
 //! The watching side of death watch: which actors of other nodes are watched by actors of this node.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use atomr_core::actor::{ActorPath, ActorRef, UntypedActorRef};
@@ -9,7 +10,7 @@ use tokio::time::Instant;
 use super::{Inner, RemoteActor, SelectionError, UNWATCH, WATCH};
 use crate::adapters::atomr::lost_peer;
 use crate::error::AssociationError;
-use crate::telemetry::event::Event;
+use crate::telemetry::event::{Event, LostReason};
 use crate::telemetry::stats::PeerState;
 use crate::transport::ClusterTransport;
 use crate::wire::address::{Address, Incarnation};
@@ -37,7 +38,7 @@ pub(super) struct WatchedNode {
 struct Watch {
     watcher: UntypedActorRef,
     watcher_has_stopped: Box<dyn Fn() -> bool + Send>,
-    target: RemoteActor,
+    target: Arc<RemoteActor>,
     /// The process that has the actor. `None` until the node is connected, because the request may reach the next process.
     process: Option<Incarnation>,
 }
@@ -91,7 +92,7 @@ impl Watch {
 
     fn terminated(self) {
         // In spite of its name, this passes `Terminated` to the watcher itself.
-        self.watcher.notify_watchers(self.target.path);
+        self.watcher.notify_watchers(self.target.path.clone());
     }
 }
 
@@ -102,13 +103,15 @@ impl Inner {
         target: &ActorPath,
     ) -> Result<(), SelectionError> {
         let address = Address::try_from(&target.address).map_err(SelectionError::Address)?;
-        let target = self.remote(&address, &target.to_string_without_address());
-        let associations = target.peer()?.0.status().associations;
+        let target = Arc::new(self.remote(&address, &target.to_string_without_address()));
+        let associations = match target.local {
+            Some(_) => 0,
+            None => target.peer()?.0.status().associations,
+        };
         self.start_monitor();
         let connection = self.connection(&address);
         let paths = (target.target.clone(), watcher.path().to_string_without_address());
         let mut nodes = self.watches.lock();
-        target.notify(WATCH, &paths.1);
         let association = associations + u64::from(connection.is_none());
         let node =
             nodes.entry(address).or_insert(WatchedNode { association, ..Default::default() });
@@ -118,11 +121,14 @@ impl Inner {
         let watch = Watch {
             watcher: watcher.as_untyped(),
             watcher_has_stopped: Box::new(move || typed.is_terminated()),
-            target,
+            target: Arc::clone(&target),
             process: before.or(connection.map(|connection| connection.process)),
         };
-        node.watches.insert(paths, watch);
+        node.watches.insert(paths.clone(), watch);
         node.added += 1;
+        // An actor of this node responds at once, which takes the lock.
+        drop(nodes);
+        target.notify(WATCH, &paths.1);
         Ok(())
     }
 
@@ -221,7 +227,10 @@ impl Inner {
                 self.processes_have_ended(&peer, has_left);
             }
             Event::PeerQuarantined { peer, .. } => self.processes_have_ended(&peer, |_| true),
-            // The next check then looks at each watch.
+            // In both cases the next check repeats all requests.
+            Event::TellsLost { peer, reason: LostReason::Expired, .. } => {
+                self.watches.lock().entry(peer).and_modify(|node| node.association = 0);
+            }
             Event::Missed { .. } => {
                 self.watches.lock().values_mut().for_each(|it| it.association = 0)
             }

@@ -24,8 +24,8 @@ impl Inner {
     /// Returns `false` if the actor has stopped already.
     pub(super) fn add_watcher(&self, actor: &Exposed, from: &Address, watcher: &str) -> bool {
         self.start_monitor();
-        let peer = self.transport.peer_or_self(from).ok();
-        let process = peer.and_then(|peer| peer.0.status().incarnation);
+        let peer = self.transport.upgrade().and_then(|transport| transport.registry().get(from));
+        let process = peer.and_then(|peer| peer.status().incarnation);
         let mut nodes = self.watchers.lock();
         // Under the lock, so that either this or the sentry tells the watcher.
         if actor.has_stopped() {
