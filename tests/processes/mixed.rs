@@ -1,5 +1,9 @@
 //! Nodes of earlier releases against the present code. `.ci/mixed-versions` builds them and runs these tests.
 
+// The folder `mixed/` has the programs of the nodes.
+#[path = "mixed_atomr.rs"]
+mod atomr;
+
 use std::hash::{BuildHasher, RandomState};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -35,7 +39,7 @@ impl ReleaseProcess {
         Self::start_over("udp", program, certs, system)
     }
 
-    /// Releases before 0.1.2 ignore `carrier`.
+    /// Releases before 0.1.2 ignore `carrier`. Since 0.1.5, it may also be `actors` or `daemon`, which run atomr over UDP.
     fn start_over(
         carrier: &str,
         program: &'static str,

@@ -3,9 +3,11 @@
 
 // `.ci/mixed-versions` defines the feature `untyped` for a release without typed declarations, and `no-services` for one that has
 // them, but no context, typed streams, large packets or TCP. `no-groups` is for one that lacks only what `groups.rs` uses.
-// With `full`, it also has gRPC.
+// With `full`, it also has gRPC. With `atomr`, it can run actors or atomr's daemon instead.
 #![allow(unexpected_cfgs)]
 
+#[cfg(feature = "atomr")]
+mod atomr;
 #[cfg(not(any(feature = "untyped", feature = "no-services", feature = "no-groups")))]
 mod groups;
 #[cfg(feature = "full")]
@@ -55,7 +57,15 @@ async fn main() {
     let config = Config::builder(&args[2]).bind(([127, 0, 0, 1], 0).into());
     #[cfg(not(any(feature = "untyped", feature = "no-services")))]
     let config = services::configure(config, &args[3]);
+    #[cfg(feature = "atomr")]
+    let config = if args[3] == "actors" { atomr::configure(config) } else { config };
     let node = ClusterTransport::bind(config.build().unwrap(), &identity()).unwrap();
+    #[cfg(feature = "atomr")]
+    match &*args[3] {
+        "actors" => return atomr::run_actors(&node).await,
+        "daemon" => return atomr::run_daemon(&node).await,
+        _ => {}
+    }
     let state: &State = Box::leak(Box::default());
     serve(&node, state);
     #[cfg(not(feature = "untyped"))]
