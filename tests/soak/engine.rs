@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use atomr_cluster::{ClusterEvent, ClusterEventBus, Member, MemberStatus, SubscriptionHandle};
 use atomr_core::actor::ActorSystem;
-use cluster_quic::atomr::{Cluster, Removal};
+use cluster_quic::atomr::{Cluster, RemoteActors, Removal};
 use cluster_quic::foca::{Swim, lan};
 use cluster_quic::group::Group;
 use cluster_quic::{Address, ClusterTransport};
@@ -17,6 +17,7 @@ use crate::MEMBERS;
 use crate::journal::{Entry, Seconds, View};
 use crate::member::Context;
 use crate::operation::{Cause, Failure, Kind, Operation};
+use crate::workload::actors;
 
 /// How long the lowest seed waits before it founds the cluster.
 pub(crate) const FOUNDING: Seconds = 5.0;
@@ -57,7 +58,7 @@ impl Engine {
         node: &ClusterTransport,
         seeds: &[String],
         system: &ActorSystem,
-        cx: &Context,
+        cx: &Arc<Context>,
     ) -> Self {
         let (lease, own) = (cx.life.lease.unwrap(), cx.life.incarnation);
         let (bus, journal) = (ClusterEventBus::new(), Arc::clone(&cx.journal));
@@ -77,6 +78,7 @@ impl Engine {
             _ => {}
         });
         let cluster = Cluster::builder(system, node).roles([own.to_string()]).events(bus);
+        actors::serve(system, cluster.actors(), cx);
         let cluster = cluster.lease(Duration::from_secs_f64(lease.0)).join(seeds).unwrap();
         Self::Atomr { cluster, lease, group: Group::watch(node, watched, Vec::clone), _events }
     }
@@ -85,6 +87,13 @@ impl Engine {
         match self {
             Self::Swim(swim) => swim.group(),
             Self::Atomr { group, .. } => group.clone(),
+        }
+    }
+
+    pub(crate) fn actors(&self) -> Option<&RemoteActors> {
+        match self {
+            Self::Swim(_) => None,
+            Self::Atomr { cluster, .. } => Some(cluster.actors()),
         }
     }
 

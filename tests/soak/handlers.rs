@@ -18,7 +18,7 @@ use crate::member::Context;
 use crate::operation::Kind;
 use crate::payload::Request;
 use crate::slow_topic;
-use crate::workload::calls;
+use crate::workload::{actors, calls};
 
 pub(crate) const TELL: &str = "/user/tell";
 pub(crate) const REPLY: &str = "/user/reply";
@@ -47,8 +47,12 @@ pub(crate) fn serve(node: &ClusterTransport, context: &Arc<Context>) {
     let cx = own();
     let raw = move |tell| raw_tell(Arc::clone(&cx), tell);
     // A `Cluster` takes the default handler for its actors.
-    if context.life.lease.is_some() { node.on_tell_at("/user", raw) } else { node.on_tell(raw) }
-        .unwrap();
+    if context.life.lease.is_some() {
+        node.on_tell_at(TELL, raw.clone()).unwrap();
+        node.on_tell_at(REPLY, raw).unwrap();
+    } else {
+        node.on_tell(raw).unwrap();
+    }
     for (topic, path) in [(TOPIC, "topic"), (BROADCAST, "broadcast")] {
         let cx = own();
         let handler = move |_, bytes: ByteBuf| {
@@ -64,7 +68,7 @@ pub(crate) fn serve(node: &ClusterTransport, context: &Arc<Context>) {
     }
     let cx = own();
     node.on_dead_letter(move |letter| {
-        if letter.tell.target_path == slow_topic::SLOW.name() {
+        if letter.tell.target_path == slow_topic::SLOW.name() || actors::is_of_ask(&letter) {
             return;
         }
         let typed =
@@ -194,7 +198,7 @@ fn decode(cx: &Context, bytes: &[u8]) -> Request {
 }
 
 /// Messages with the same `path` have an order.
-fn handle(cx: &Context, bytes: &[u8], path: Option<&str>) -> Request {
+pub(crate) fn handle(cx: &Context, bytes: &[u8], path: Option<&str>) -> Request {
     let request = decode(cx, bytes);
     let path = path.map(String::from);
     cx.journal.write(Entry::Handled { id: request.id, path, fails: request.fails });

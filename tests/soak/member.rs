@@ -142,8 +142,12 @@ impl Member {
         observers.spawn(record_events(Arc::clone(&context), node.events()));
         observers.spawn(record_state(Arc::clone(&context), Arc::clone(&engine)));
         observers.spawn(Arc::clone(&engine).observe(Arc::clone(&context)));
-        let workload =
-            workload::start(&context, engine.group(), Group::new(&node, &context.addresses));
+        let workload = workload::start(
+            &context,
+            engine.group(),
+            Group::new(&node, &context.addresses),
+            engine.actors(),
+        );
         Self { workload, node, context, engine, is_removed: false, observers }
     }
 

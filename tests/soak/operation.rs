@@ -41,7 +41,8 @@ pub(crate) enum Kind {
     ResetUpload,
     Subscribe,
     FeedItem,
-    /// These two are those of `atomr::Cluster`.
+    /// These three are those of `atomr::Cluster`.
+    Ask,
     Join,
     Leave,
     Shutdown,

@@ -1,5 +1,6 @@
 //! What each member sends. It knows nothing of the faults: each task repeats its operations, whatever became of the last.
 
+pub(crate) mod actors;
 pub(crate) mod calls;
 pub(crate) mod groups;
 mod streams;
@@ -9,6 +10,7 @@ mod typed_streams;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_quic::atomr::RemoteActors;
 use cluster_quic::group::Group;
 use kit::Random;
 use tokio::task::JoinSet;
@@ -45,7 +47,12 @@ impl Worker {
     }
 }
 
-pub(crate) fn start(cx: &Arc<Context>, members: Group, replicas: Group) -> JoinSet<()> {
+pub(crate) fn start(
+    cx: &Arc<Context>,
+    members: Group,
+    replicas: Group,
+    actors: Option<&RemoteActors>,
+) -> JoinSet<()> {
     let (mut tasks, mut seeds) = (JoinSet::new(), Random::new(cx.life.seed));
     let mut worker = || Worker { cx: Arc::clone(cx), random: Random::new(seeds.next()) };
     // Declarations also reach the node itself.
@@ -73,5 +80,9 @@ pub(crate) fn start(cx: &Arc<Context>, members: Group, replicas: Group) -> JoinS
     tasks.spawn(typed_streams::run(worker()));
     tasks.spawn(calls::together(worker()));
     tasks.spawn(groups::run(worker(), members, replicas));
+    // Several, so that asks go on while one waits for an absent member.
+    for actors in actors.into_iter().cycle().take(3) {
+        tasks.spawn(actors::ask(worker(), actors.clone()));
+    }
     tasks
 }

@@ -272,12 +272,18 @@ impl Excuses {
         let delays = excusing.flat_map(|pair| self.spans(*pair, |e| &e.delays));
         let held_up = covered(span, delays.chain(self.stalls(&members, span)));
         let is_lossy = self.spans(pairs[0], |e| &e.loses_packets).any(|loss| overlap(&loss, span));
-        // Large messages share capacity and their member's thread. Tells wait for those in their lane, and a drain for all.
+        // Large messages share capacity and their member's thread. Tells and asks wait for those in their lane, and a drain for all.
         use Kind as K;
         let queues = operation.bytes > LARGE
             || matches!(
                 operation.kind,
-                K::Tell | K::Reply | K::Flush | K::FlushOfFailure | K::Broadcast | K::Shutdown
+                K::Tell
+                    | K::Reply
+                    | K::Ask
+                    | K::Flush
+                    | K::FlushOfFailure
+                    | K::Broadcast
+                    | K::Shutdown
             );
         let beside = self.transfers.iter().filter(|((a, b), during, _)| {
             queues && overlap(during, span) && (members.contains(a) || members.contains(b))

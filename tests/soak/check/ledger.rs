@@ -63,7 +63,7 @@ fn results(process: &Process, handled: &Handled, excuses: &Excuses, found: &mut 
             (K::AnyCall, _) => anywhere <= 1,
             (K::Quorum, Outcome::Ok) => anywhere >= QUORUM,
             (
-                K::Call | K::FailFastCall | K::NestedCall | K::Broadcast | K::Subscribe,
+                K::Call | K::FailFastCall | K::NestedCall | K::Ask | K::Broadcast | K::Subscribe,
                 Outcome::Ok,
             ) => at.is_some_and(|at| at <= span.end),
             // The peer has every byte, but its handler may not have read them yet.
