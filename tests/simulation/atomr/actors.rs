@@ -116,13 +116,13 @@ async fn shards_reply_to_a_sender_on_any_node() {
         let actors = node.actors.clone();
         node.spawn("shard", move |ctx, key: u32| actors.sender(ctx.sender()).unwrap().tell(key));
     }
-    let (asker, mut replies) = nodes[0].inbox::<u32>("asker");
+    let (asker, replies) = nodes[0].inbox::<u32>("asker");
     for key in 0..300_u32 {
         let path = format!("{}/user/shard", address(key as usize % 3));
         nodes[0].actors.actor_selection(&path).unwrap().tell_from(key, (&asker).into());
     }
     sleep(secs(1)).await;
-    assert_eq!(replies.recv_many(&mut Vec::new(), 1000).await, 300);
+    assert_eq!(replies.len(), 300);
 }
 
 #[tokio::test(start_paused = true)]
@@ -235,9 +235,10 @@ async fn messages_for_a_stopped_actor_come_back_and_can_be_rerouted() {
         sleep(secs(1)).await;
         (0..100).for_each(|n| a.handle::<u32>(host, "stops").tell(n));
         sleep(secs(1)).await;
-        let mut numbers = Vec::new();
-        rerouted.recv_many(&mut numbers, 1000).await;
-        assert_eq!(numbers, Vec::from_iter(0..100));
+        assert_eq!(
+            Vec::from_iter(std::iter::from_fn(|| rerouted.try_recv().ok())),
+            Vec::from_iter(0..100)
+        );
         assert!(world[host].sink.is_empty());
     }
 }

@@ -1,5 +1,7 @@
 //! Programs that run atomr's daemon, alone and beside `Cluster`.
 
+use std::time::Duration;
+
 use atomr_cluster::{
     GossipPdu, GossipTransport, Member, MemberStatus, MembershipState, VectorClock,
 };
@@ -209,6 +211,31 @@ fn running_cluster_moves_to_cluster_node_by_node_and_back() {
         world.shut_down(7).await;
         world.settle(secs(5)).await;
         assert_stable(&mut world).await;
+    });
+}
+
+/// On a long link, their lists are often in flight, and overwrite a notice.
+#[test]
+fn old_daemons_drop_a_member_that_leaves() {
+    repeat("daemons::old_daemons_drop", 10, async |seed| {
+        let mut world = World::on(seed, Link::new().delay(Duration::from_millis(100)), &[0]);
+        for (host, recipe) in [Recipe::OldDaemon, Recipe::OldDaemon, Recipe::OldDaemon, CLUSTER]
+            .into_iter()
+            .enumerate()
+        {
+            world.start(host, recipe).await;
+            world.settle(secs(20)).await;
+        }
+        world[3].cluster().leave().await.unwrap();
+        world.run(secs(20)).await;
+        for daemon in 0..3 {
+            assert_eq!(
+                world[daemon].snapshot().state.up_members().len(),
+                3,
+                "{}",
+                world.describe()
+            );
+        }
     });
 }
 

@@ -29,26 +29,47 @@ impl Membership {
             }
             // One with an empty clock is a notice about another node.
             GossipPdu::Envelope { version, state, .. } if !version.versions.is_empty() => {
-                let named = state.members.iter().filter(|member| !is_departing(member));
-                let named = named
-                    .filter_map(|member| Some((Address::try_from(&member.address).ok()?, member)));
-                let mut own_entry = None;
-                let mut lists_this_node = false;
-                for (address, member) in named {
-                    if address == *from {
-                        own_entry = Some(member);
-                    } else if address == self.own.address {
-                        lists_this_node |= self.own_entry().is_some_and(|own| own.as_up == *member);
-                    } else if !self.table.is_active(&address) {
-                        self.strangers.insert(address);
-                    }
-                }
-                self.on_daemon(now, from, incarnation, own_entry);
-                if !lists_this_node {
-                    self.send_list(from, &version);
-                }
+                self.on_daemon_list(now, from, incarnation, &version, &state.members);
             }
             _ => {}
+        }
+    }
+
+    fn on_daemon_list(
+        &mut self,
+        now: Instant,
+        from: &Address,
+        incarnation: Incarnation,
+        version: &VectorClock,
+        members: &[Member],
+    ) {
+        let mut of_sender = None;
+        let mut of_this_node = None;
+        for member in members.iter().filter(|member| !is_departing(member)) {
+            let Ok(address) = Address::try_from(&member.address) else { continue };
+            if address == *from {
+                of_sender = Some(member);
+            } else if address == self.own.address {
+                of_this_node = Some(member);
+            } else if !self.table.is_active(&address) {
+                self.strangers.insert(address);
+            }
+        }
+        self.on_daemon(now, from, incarnation, of_sender);
+        if !matches!(self.stage, Stage::Leaving { .. } | Stage::Left { .. }) {
+            if of_this_node != self.own_entry().map(|own| &own.as_up) {
+                self.send_list(from, version);
+            }
+            return;
+        }
+        let confirmed = if of_this_node.is_none() { self.table.version() } else { 0 };
+        if let Some(daemon) = self.table.of_process(from, incarnation) {
+            daemon.observed.confirmed = confirmed;
+        }
+        // Another daemon's list has overwritten the notice.
+        if of_this_node.is_some() {
+            self.notify_daemons(&self.own.address.clone());
+            self.ping(now, from);
         }
     }
 
@@ -109,8 +130,8 @@ impl Membership {
     /// Tells the daemons that `member` is leaving, or that an operator has downed it.
     pub(super) fn notify_daemons(&mut self, member: &Address) {
         let Some(Entry { record, as_up, .. }) = self.table.get(member) else { return };
-        let is_leaving = record.phase == Phase::Leaving;
-        let status = if is_leaving { MemberStatus::Leaving } else { MemberStatus::Down };
+        let is_downed = record.phase == Phase::Condemned;
+        let status = if is_downed { MemberStatus::Down } else { MemberStatus::Leaving };
         let incarnation = Some(record.process.incarnation);
         let pdu = notice(&self.own.address, &as_up.copy_with_status(status), incarnation);
         let daemons = self.table.active().filter(|entry| entry.is_daemon());

@@ -125,9 +125,9 @@ impl Membership {
         self.ping_members(now);
     }
 
-    /// Whether `member` has the latest record of this node. A daemon cannot confirm that, so it only has to respond.
+    /// Whether `member` has the latest record of this node. For a join, a daemon only has to respond.
     pub(super) fn has_own_record(&self, now: Instant, member: &Entry) -> bool {
-        if member.is_daemon() {
+        if member.is_daemon() && self.is_member() {
             return member.was_acked_within(DISCOVERY_TIME, now);
         }
         let own = self.table.get(&self.own.address);

@@ -83,7 +83,9 @@ impl Membership {
         member: &Address,
         incarnation: Incarnation,
     ) {
-        if self.is_member() && self.table.of_process(member, incarnation).is_some() {
+        if self.is_member()
+            && self.table.of_process(member, incarnation).is_some_and(|it| it.is_active())
+        {
             self.table.advance(now, member, Phase::Condemned);
             self.notify_daemons(member);
             self.ping_members(now);
