@@ -8,6 +8,7 @@
 //! * Other nodes can name a new member, but only that member can change its entry. After a departure, only its own word or a
 //!   new `join` brings it back.
 //! * A node that has departed corrects whoever still lists it.
+//! * Nodes of 0.1.5 or earlier pass a leaver's entry around. The next process at its address ignores it, and corrects whoever drops it.
 //!
 //! A program gives the node only the daemon's inbox. So the filter learns the daemon's list as a peer would, by asking for it.
 
@@ -20,7 +21,8 @@ use futures_util::FutureExt;
 use tokio::task::unconstrained;
 
 use super::notices::{
-    introduction, is_departing, is_introduction, name_incarnation, notice, take_incarnations,
+    introduction, is_departing, is_introduction, name_incarnation, notice, own_entry,
+    take_incarnations,
 };
 use super::{lost_member, send_unfiltered};
 use crate::messaging::sink::{GossipInbox, GossipReceiver, Handover};
@@ -41,6 +43,8 @@ struct Ledger {
     clock: Option<u64>,
     /// Whether a daemon has reported its list. Until then the inbox may belong to something else, which wants all gossip.
     has_daemon: bool,
+    /// Whether old nodes have said that this node is leaving, which is about its previous process.
+    is_taken_for_leaver: bool,
     /// How often the daemon was asked for its list, and how often it has responded.
     requests: u64,
     responses: u64,
@@ -77,6 +81,7 @@ pub(in crate::adapters) fn wrap(
         own: transport.address().into(),
         clock: None,
         has_daemon: false,
+        is_taken_for_leaver: false,
         requests: 0,
         responses: 0,
         listed: HashMap::new(),
@@ -228,9 +233,18 @@ impl Ledger {
         state: &mut MembershipState,
         is_list: bool,
     ) {
-        let is_member = state.members.iter().any(|it| it.address == *from && !is_departing(it));
-        if let Some(departure) = self.departed.get_mut(from).filter(|_| is_list && !is_member) {
+        let lists = |address: &AtomrAddress| {
+            state.members.iter().any(|it| it.address == *address && !is_departing(it))
+        };
+        if let Some(departure) = self.departed.get_mut(from).filter(|_| is_list && !lists(from)) {
             departure.is_untold = false;
+        }
+        if self.is_taken_for_leaver
+            && is_list
+            && !lists(&self.own)
+            && let Some(own) = self.listed.get(&self.own)
+        {
+            send_if_quic(transport, from, &own_entry(own.member.clone()));
         }
         if is_introduction(state) {
             if let Some(departure) = self.departed.get_mut(&state.members[0].address) {
@@ -245,6 +259,10 @@ impl Ledger {
             }
             // A node of 0.1.5 or earlier sends no notices and names no incarnations, so its list has to count.
             if is_list && member.address != *from && incarnations.contains_key(&member.address) {
+                return false;
+            }
+            if is_list && member.address == self.own && member.status != MemberStatus::Down {
+                self.is_taken_for_leaver = true;
                 return false;
             }
             let entry =

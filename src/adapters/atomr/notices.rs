@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use atomr_cluster::{
-    GossipPdu, Member, MemberStatus, MembershipState, ReachabilityStatus, VectorClock,
+    GossipPdu, Member, MemberStatus, MembershipState, Reachability, ReachabilityStatus, VectorClock,
 };
 use atomr_core::actor::Address as AtomrAddress;
 
@@ -24,17 +24,26 @@ pub(super) fn notice(
     GossipPdu::Envelope { from: from.to_string(), version: VectorClock::new(), state }
 }
 
+/// An envelope in which a member speaks for itself.
+pub(super) fn own_entry(member: Member) -> GossipPdu {
+    envelope(&member.address.clone(), member, Reachability::new())
+}
+
 /// An envelope with only the entry of a member for which the daemon at `from` was told to `join`. It also shows the node's own filter
 /// that there is a daemon.
 pub(super) fn introduction(from: &AtomrAddress, member: Member) -> GossipPdu {
+    let mut marker = Reachability::new();
+    marker.reachable(member.address.clone(), member.address.clone());
+    envelope(from, member, marker)
+}
+
+fn envelope(from: &AtomrAddress, member: Member, reachability: Reachability) -> GossipPdu {
     // The clock must not claim to know any other node.
     let mut version = VectorClock::new();
     if member.address == *from {
         version.tick(&from.to_string());
     }
-    let mut state = MembershipState::new();
-    state.reachability.reachable(member.address.clone(), member.address.clone());
-    state.members.push(member);
+    let state = MembershipState { members: vec![member], reachability };
     GossipPdu::Envelope { from: from.to_string(), version, state }
 }
 

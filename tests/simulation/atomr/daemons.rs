@@ -214,6 +214,22 @@ fn running_cluster_moves_to_cluster_node_by_node_and_back() {
     });
 }
 
+/// The old daemons pass each leaver's entry around, until the last of them has gone.
+#[test]
+fn rolling_upgrade_with_leave_misses_nobody() {
+    repeat("daemons::rolling_upgrade", 8, async |seed| {
+        let mut world = World::formed(seed, 5, Recipe::OldDaemon).await;
+        for old in 0..5 {
+            world[old].daemon().leave(world[old].address());
+            world.run(secs(3)).await;
+            world.shut_down(old).await;
+            world.start(old, if seed % 4 == 3 { CLUSTER } else { Recipe::Daemon }).await;
+            world.run(secs(20)).await;
+        }
+        assert_stable(&mut world).await;
+    });
+}
+
 /// On a long link, their lists are often in flight, and overwrite a notice.
 #[test]
 fn old_daemons_drop_a_member_that_leaves() {
