@@ -96,7 +96,7 @@ pub(super) async fn run_actors(node: &ClusterTransport) {
             "terminated?" => output = terminated.lock().unwrap().join(" "),
             "connections?" => output = peer.stats().associations.to_string(),
             "dial" => peer.connect().await.unwrap(),
-            "disconnect" => _ = peer.disconnect(),
+            "disconnect" => peer.disconnect(),
             "spawn" => {
                 let actor = system.actor_of(Props::create(|| Echo), name).unwrap();
                 actors.expose_actor(actor.clone());
