@@ -107,7 +107,7 @@ fn tells_over_budget_keep_others_out_until_there_is_room() {
     let tell =
         RemoteTellRef { target_path: "/t", manifest: "", payload: &payload, sender_path: None };
     for _ in 0..1000 {
-        lane.push_over_budget(&tell, tell.encoded_len()).unwrap();
+        lane.push_over_budget(&tell, None).unwrap();
     }
     assert_eq!(push(&lane, 0, 8), Err(Refused::Full(BudgetScope::Lane)));
     assert_eq!(drain(&lane, writer.epoch).len(), 1000);
