@@ -22,7 +22,7 @@ pub(crate) struct LogLimit {
 
 impl LogLimit {
     /// Allows `burst` lines at once, and one more every `refill`.
-    pub(crate) fn new(burst: u32, refill: Duration) -> Self {
+    pub(crate) const fn new(burst: u32, refill: Duration) -> Self {
         Self { burst, refill, lines: burst, since: None, left_out: 0, said: None }
     }
 
@@ -53,7 +53,12 @@ impl LogLimit {
             return None;
         }
         self.said = Some(now);
-        Some(std::mem::take(&mut self.left_out))
+        Some(self.take_left_out())
+    }
+
+    /// How many lines were left out since the last report.
+    pub(crate) fn take_left_out(&mut self) -> u64 {
+        std::mem::take(&mut self.left_out)
     }
 }
 

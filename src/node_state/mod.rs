@@ -3,6 +3,7 @@
 //! * `identities` holds the present certificate and admission policy.
 //! * `memory` is the account that `total_memory` sizes, and `buffers` has the buffers of large messages.
 //! * `subscriptions` counts feeds for the shutdown, and `log_limit` limits the rate of log lines.
+//! * `decisions` logs why work is shed, refused or held back.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use crate::util::sync::{Mutex, RwLock};
 use crate::wire::address::{Address, Incarnation};
 
 pub(crate) mod buffers;
+pub(crate) mod decisions;
 pub(crate) mod dispatch;
 mod feed_turns;
 mod identities;

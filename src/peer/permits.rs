@@ -12,6 +12,8 @@ mod brake;
 mod estimates;
 mod granted;
 mod queue;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::iter::successors;
@@ -252,6 +254,16 @@ impl Pool {
         }
     }
 
+    /// The numbers that decide on the calls of `name`, for the log.
+    pub(crate) fn describe(&self, tier: Tier, name: Option<NameId>) -> String {
+        let (state, part) = (self.0.lock(), part_of(tier));
+        let permits = format!("{} of {} permits in use", state.used.0[part], state.sizes.0[part]);
+        match state.queues.get(&(part, name)) {
+            Some(queue) => format!("{permits}; {queue}"),
+            None => permits,
+        }
+    }
+
     /// How many permits were granted so far.
     pub(crate) fn granted(&self) -> u64 {
         self.0.lock().granted
@@ -270,6 +282,7 @@ impl Pool {
         waited: Option<(u64, Wait)>,
     ) -> Permit {
         let is_excess = state.is_in_excess();
+        debug_assert!(state.used.0[part] < state.sizes.0[part], "part {part} has no free permit");
         state.used.0[part] += 1;
         state.granted += 1;
         state.update(key, |queue| queue.in_flight += 1);

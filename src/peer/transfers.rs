@@ -9,6 +9,9 @@
 //! its second. The peers may be slow by themselves, or stall. Then the rate falls when fewer of them have a turn, and the turns grow
 //! until it is back.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
@@ -16,6 +19,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::node_state::decisions::log_decision;
 use crate::peer::permits::{NameId, Permit, Pool, Sizes, range_of};
 use crate::util::sync::Mutex;
 use crate::util::tasks::{after, until};
@@ -113,6 +117,19 @@ impl Transfers {
         judge.limit.is_some() && judge.busy_at.is_some_and(|at| at.elapsed() < 2 * PERIOD)
     }
 
+    /// The numbers that decide on the turns, for the log.
+    pub(crate) fn describe(&self) -> String {
+        let judge = self.judge.lock();
+        let Some(limit) = &judge.limit else { return "the link is not saturated".into() };
+        format!(
+            "{} late flows share {:.0} turns; the link carries {:.0} bytes/s, which is {} for all messages",
+            judge.late.len(),
+            limit.turns.ceil(),
+            limit.link_rate,
+            if limit.has_excess { "too little" } else { "enough" },
+        )
+    }
+
     pub(crate) fn begin(self: &Arc<Self>, flow: Flow, len: usize, deadline: Instant) -> Transfer {
         let all = Arc::clone(self);
         Transfer { all, flow, len, began: Instant::now(), deadline, turn: OnceLock::new() }
@@ -124,6 +141,10 @@ impl Transfer {
         self.turn.get().is_none()
             && self.all.is_saturated()
             && self.all.judge.lock().late.contains_key(&self.flow)
+    }
+
+    pub(crate) fn describe(&self) -> String {
+        format!("a message of {} bytes; {}", self.len, self.all.describe())
     }
 
     /// Waits for a turn to move the `missing` bytes. `None` if the message is shed.
@@ -193,6 +214,7 @@ impl Transfer {
         }
         if let Some(turns) = judge.add(now, progress, has_waiters) {
             drop(judge);
+            log_decision!(state = self.all.describe(), "large messages take turns");
             self.all.turns.resize(Sizes::exactly(turns));
         }
     }

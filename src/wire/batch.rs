@@ -42,25 +42,45 @@ pub(crate) struct Requests {
     bytes_left: usize,
 }
 
+/// Why a batch is dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Malformed {
+    #[error("it announces {0} calls, and may have 1 to {MAX_CALLS}")]
+    Count(u8),
+    #[error("a request announces {0} bytes, and may have 1 to {MAX_MESSAGE}")]
+    RequestLength(u32),
+    #[error("it has more requests than it announces")]
+    TooManyRequests,
+    #[error("its requests have more than {MAX_REQUESTS} bytes")]
+    TooLong,
+    #[error("a request is of kind {0}, which no batch may hold")]
+    Kind(u8),
+}
+
 impl Requests {
-    /// `None` if no batch may have so many calls.
-    pub(crate) fn new(calls: u8) -> Option<Self> {
-        let is_valid = (1..=MAX_CALLS).contains(&calls.into());
-        is_valid.then_some(Self { calls_left: calls, bytes_left: MAX_REQUESTS })
+    pub(crate) fn new(calls: u8) -> Result<Self, Malformed> {
+        if !(1..=MAX_CALLS).contains(&calls.into()) {
+            return Err(Malformed::Count(calls));
+        }
+        Ok(Self { calls_left: calls, bytes_left: MAX_REQUESTS })
     }
 
     pub(crate) fn has_next(&self) -> bool {
         self.calls_left > 0
     }
 
-    /// Returns the tier of the next request and the length of its rest. `None` if a batch may not hold it.
-    pub(crate) fn read_head(&mut self, [prefix @ .., kind]: [u8; HEAD]) -> Option<(Tier, usize)> {
-        let len = announced(prefix).filter(|len| *len <= MAX_MESSAGE)?;
-        self.calls_left = self.calls_left.checked_sub(1)?;
-        self.bytes_left = self.bytes_left.checked_sub(PREFIX + len)?;
-        match Kind::from_byte(kind)? {
-            Kind::Call(tier) if tier != Tier::Reserved => Some((tier, len - 1)),
-            _ => None,
+    /// Returns the tier of the next request and the length of its rest.
+    pub(crate) fn read_head(
+        &mut self,
+        [prefix @ .., kind]: [u8; HEAD],
+    ) -> Result<(Tier, usize), Malformed> {
+        let len = announced(prefix).filter(|len| *len <= MAX_MESSAGE);
+        let len = len.ok_or(Malformed::RequestLength(u32::from_be_bytes(prefix)))?;
+        self.calls_left = self.calls_left.checked_sub(1).ok_or(Malformed::TooManyRequests)?;
+        self.bytes_left = self.bytes_left.checked_sub(PREFIX + len).ok_or(Malformed::TooLong)?;
+        match Kind::from_byte(kind) {
+            Some(Kind::Call(tier)) if tier != Tier::Reserved => Ok((tier, len - 1)),
+            _ => Err(Malformed::Kind(kind)),
         }
     }
 }
@@ -111,13 +131,20 @@ mod tests {
 
     #[test]
     fn what_exceeds_the_limits_of_a_batch_is_refused() {
-        assert!(Requests::new(0).is_none() && Requests::new(33).is_none());
+        for calls in [0, 33] {
+            assert_eq!(Requests::new(calls).err(), Some(Malformed::Count(calls)));
+        }
         let first = |len, kind| Requests::new(32).unwrap().read_head(head(len, kind));
-        assert_eq!(first(4096, 33), Some((Tier::Depth(1), 4095)));
-        assert_eq!([first(0, 0), first(4097, 0), first(9, 1), first(9, 2), first(9, 4)], [None; 5]);
+        assert_eq!(first(4096, 33), Ok((Tier::Depth(1), 4095)));
+        for len in [0, 4097] {
+            assert_eq!(first(len, 0), Err(Malformed::RequestLength(len as u32)));
+        }
+        for kind in [1, 2, 4] {
+            assert_eq!(first(9, kind), Err(Malformed::Kind(kind)));
+        }
         let fitting = |calls, len| {
             let mut requests = Requests::new(calls).unwrap();
-            std::iter::from_fn(|| requests.read_head(head(len, 0))).count()
+            std::iter::from_fn(|| requests.read_head(head(len, 0)).ok()).count()
         };
         assert_eq!([fitting(3, 20), fitting(32, 4092), fitting(32, 4093)], [3, 8, 7]);
         let response = |len: u16| read_response_head([9, 0, 0, (len >> 8) as u8, len as u8]);

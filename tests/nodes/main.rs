@@ -7,6 +7,7 @@ mod cluster_secret;
 mod crls;
 mod crypto_provider;
 mod cycles;
+mod decisions;
 #[cfg(feature = "full")]
 mod deprecated;
 mod error_texts;

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::{Account, Class, MESSAGE_FRACTION, Need, overdraft_bytes};
+use crate::node_state::decisions::log_decision;
 use crate::util::lists::push_pruning;
 use crate::util::text::escape_truncated;
 use crate::wire::address::Address;
@@ -69,6 +70,17 @@ impl Holder {
         self.held.load(SeqCst)
     }
 
+    /// The numbers that decide whether it gets `bytes` more, for the log.
+    pub(crate) fn describe(&self, bytes: u64) -> String {
+        let (held, account, limit) = (self.held(), &self.account, self.threshold(bytes));
+        format!(
+            "{self} hold {held} bytes and want {bytes} more, which they get while the node uses at most {}; it uses {} of {}",
+            limit.unwrap_or(0),
+            account.used.load(SeqCst),
+            account.total,
+        )
+    }
+
     /// How much of the account may be in use before this holder takes a message of `bytes`.
     fn threshold(&self, bytes: u64) -> Option<u64> {
         self.threshold_as(bytes.min(self.account.total / MESSAGE_FRACTION), bytes)
@@ -123,6 +135,7 @@ impl Holder {
             if let Some(charge) = self.try_charge(bytes) {
                 return charge;
             }
+            log_decision!(state = self.describe(bytes), "waiting for memory");
             tokio::select! {
                 biased;
                 () = released => {}
@@ -175,8 +188,9 @@ impl Holder {
 
     fn release(&self, bytes: u64) {
         let account = &self.account;
-        self.held.fetch_sub(bytes, SeqCst);
+        let held = self.held.fetch_sub(bytes, SeqCst);
         let before = self.counter().fetch_sub(bytes, SeqCst);
+        debug_assert!(bytes <= held.min(before), "{self} release more than they were charged");
         if account.waiters.load(SeqCst) > 0 {
             self.released.notify_waiters();
             if account.wait_step(before - bytes) < account.wait_step(before) {
@@ -228,10 +242,15 @@ impl Charge {
         while more > 0 && !self.try_grow(more, self.holder.threshold_as(more, more)) {
             more /= 2;
         }
+        if self.bytes < wanted {
+            let state = || self.holder.describe(wanted - self.bytes);
+            log_decision!(state = state(), "granting a smaller window than the peer has requested");
+        }
     }
 
     fn try_grow(&mut self, more: u64, threshold: Option<u64>) -> bool {
-        let Holder { account, held, .. } = &*self.holder;
+        let Holder { account, held, need, .. } = &*self.holder;
+        debug_assert!(*need != Need::Minimum, "a minimum has no share, and another counter");
         let take = |used: u64| (Some(used) <= threshold).then(|| used + more);
         if account.used.fetch_update(SeqCst, SeqCst, take).is_err() {
             account.denied.notify_one();

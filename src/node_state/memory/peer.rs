@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::holder::Name;
 use super::{Account, Charge, Class, Holder, Need};
+use crate::node_state::decisions::log_decision;
 use crate::wire::address::Address;
 use crate::wire::bidi::Tier;
 use crate::wire::flow::INITIAL_WINDOW;
@@ -80,7 +81,11 @@ impl PeerMemory {
         if tier == Tier::Reserved || holder.held() + bytes <= MIN_CALLS_BYTES {
             return Some(holder.charge(bytes));
         }
-        holder.try_reserve(Class::Call, bytes as usize)
+        let charge = holder.try_reserve(Class::Call, bytes as usize);
+        if charge.is_none() {
+            log_decision!(state = holder.describe(bytes), "refusing a call for lack of memory");
+        }
+        charge
     }
 
     /// Whether its byte streams are close to their share.
@@ -91,6 +96,14 @@ impl PeerMemory {
     /// Like [`admit_call`](Self::admit_call), for an incoming byte stream that may leave a `window` of bytes unread.
     pub(crate) fn admit_stream(&self, window: u64) -> Option<Charge> {
         // A stream has a second task that watches its end.
-        self.streams.try_charge(2 * TASK_BYTES + window)
+        let bytes = 2 * TASK_BYTES + window;
+        let charge = self.streams.try_charge(bytes);
+        if charge.is_none() {
+            log_decision!(
+                state = self.streams.describe(bytes),
+                "refusing a stream for lack of memory"
+            );
+        }
+        charge
     }
 }

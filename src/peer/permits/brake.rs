@@ -17,6 +17,10 @@ pub(super) struct Brake {
 }
 
 impl Brake {
+    pub(super) fn limit(&self) -> Option<u32> {
+        self.limit
+    }
+
     pub(super) fn holds(&self, in_flight: u32) -> bool {
         self.limit.is_some_and(|limit| in_flight >= limit)
     }

@@ -49,6 +49,10 @@ impl Granted {
         self.part == SPARE
     }
 
+    pub(crate) fn has_waited(&self) -> bool {
+        self.waited.is_some()
+    }
+
     /// The peer has no memory for so many calls of this name.
     pub(crate) fn apply_brake(&self) {
         let mut state = self.pool.0.lock();

@@ -24,7 +24,11 @@
 //!
 //! Time is an argument.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::iter::successors;
 use std::time::Duration;
 
@@ -158,6 +162,29 @@ impl<W> Default for Queue<W> {
     }
 }
 
+impl<W> fmt::Display for Queue<W> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "this queue has {} in flight and {} waiting", self.in_flight, self.len())?;
+        if self.sampled.is_some() {
+            write!(f, "; calls take up to {:.1?}", self.estimates.longest())?;
+        }
+        match self.load {
+            Load::Normal => {}
+            Load::Suspect { .. } => f.write_str("; calls have missed their deadline")?,
+            Load::Overloaded { phase: Phase::Shedding, .. } => write!(
+                f,
+                "; overloaded, so the newest go first and others are shed after {:.1?}",
+                self.patience()
+            )?,
+            Load::Overloaded { .. } => f.write_str("; overloaded, with the shedding paused")?,
+        }
+        if self.probe.is_some() {
+            f.write_str("; one call tests the estimate while the others wait")?;
+        }
+        self.brake.limit().iter().try_for_each(|limit| write!(f, "; braked to {limit} in flight"))
+    }
+}
+
 impl<W> Queue<W> {
     /// Since when the queue wants a permit.
     pub(super) fn ready_since(&self) -> Option<Instant> {
@@ -203,6 +230,7 @@ impl<W> Queue<W> {
 
     /// `ticket` must be greater than all before it.
     pub(super) fn push(&mut self, ticket: u64, wait: Wait, waiter: W, shed: &mut Vec<W>) {
+        debug_assert!(ticket >= self.next_ticket, "tickets count up");
         let has_recovered = match self.load {
             Load::Overloaded { last_served, .. } => last_served + self.patience() <= wait.since,
             _ => true,
@@ -227,6 +255,10 @@ impl<W> Queue<W> {
             self.probe.take_if(|probe| *probe == ticket);
             self.served.entry(range_of(wait.budget())).and_modify(|calls| *calls -= 1);
         }
+        debug_assert!(
+            self.served.values().sum::<u32>() <= self.in_flight,
+            "a call that was served is in flight until it is released"
+        );
         if self.waiting.is_empty() {
             self.brake.on_empty_queue(self.in_flight);
         }
@@ -250,6 +282,8 @@ impl<W> Queue<W> {
         if let Some(priority) = wait.priority {
             self.ranked.remove(&(priority, ticket));
         }
+        debug_assert_eq!(self.by_range.len(), self.len(), "each waiter is in one range");
+        debug_assert!(self.ranked.len() <= self.len(), "only waiters have a rank");
         Some((wait, waiter))
     }
 

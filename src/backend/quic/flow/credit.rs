@@ -55,6 +55,7 @@ impl Credit {
     /// The peer has received so many spent bytes, or their stream was reset.
     pub(super) fn settle(&mut self, bytes: u64) {
         self.settled += bytes;
+        debug_assert!(self.settled <= self.spent, "only spent credit is settled");
     }
 
     /// Returns whether to send a request.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use crate::error::{CallError, Limit};
+use crate::node_state::decisions::log_decision;
 use crate::node_state::dispatch::Job;
 use crate::peer::PeerCore;
 use crate::peer::permits::{NameId, Permit, Pool};
@@ -47,6 +48,7 @@ impl Unanswered {
 #[derive(Clone, Copy)]
 pub(super) struct Admission<'a> {
     pub(super) peer: &'a Arc<PeerCore>,
+    pub(super) method: &'a str,
     pub(super) deadline: Instant,
     pub(super) priority: Option<Priority>,
 }
@@ -59,18 +61,40 @@ impl Admission<'_> {
     }
 
     /// Waits for `capacity`, which is `None` if it sheds the call. Otherwise the call is shed `by` that time, for this `limit`.
+    /// `state` describes the limit for the log.
     pub(super) async fn wait<T>(
         self,
         capacity: impl Future<Output = Option<T>>,
         by: Instant,
         limit: Limit,
+        state: impl Fn() -> String,
     ) -> Result<T, Unanswered> {
+        log_decision!(
+            peer = %self.peer.address,
+            method = self.method,
+            ?limit,
+            state = state(),
+            "holding back an incoming call"
+        );
         let capacity = pin!(capacity);
         tokio::select! {
             biased;
-            granted = until(Some(by), capacity) => granted.flatten().ok_or(Unanswered::Shed(limit)),
+            granted = until(Some(by), capacity) => granted.flatten().ok_or_else(|| self.shed(limit, state)),
             () = self.peer.node.shutting_down() => Err(CallError::ShuttingDown.into()),
         }
+    }
+
+    /// Logs that the call is shed.
+    pub(super) fn shed(self, limit: Limit, state: impl Fn() -> String) -> Unanswered {
+        log_decision!(
+            peer = %self.peer.address,
+            method = self.method,
+            ?limit,
+            time_left = ?(self.deadline - Instant::now()),
+            state = state(),
+            "shedding an incoming call"
+        );
+        Unanswered::Shed(limit)
     }
 
     /// Waits for a permit of a method's limit.
@@ -80,7 +104,8 @@ impl Admission<'_> {
         }
         let by = self.shed_by();
         let admitted = permits.admit(Tier::OUTERMOST, NameId::MIN, by, self.priority);
-        self.wait(admitted, by, Limit::MaxConcurrency).await
+        let state = || permits.describe(Tier::OUTERMOST, Some(NameId::MIN));
+        self.wait(admitted, by, Limit::MaxConcurrency, state).await
     }
 
     /// Waits for a turn on a saturated link, if the `transfer` needs one for its `missing` bytes.
@@ -88,7 +113,8 @@ impl Admission<'_> {
         if !transfer.needs_turn() {
             return Ok(());
         }
-        self.wait(transfer.turn(missing), self.shed_by(), Limit::PeerLargeRequests).await
+        let state = || transfer.describe();
+        self.wait(transfer.turn(missing), self.shed_by(), Limit::PeerLargeRequests, state).await
     }
 
     /// Waits for a `job` on the application's runtime. Takes it back if it has not started in time, or when the node shuts down.
@@ -98,26 +124,32 @@ impl Admission<'_> {
     ) -> Result<T, Unanswered> {
         let (mut job, now) = (pin!(job), Instant::now());
         let usual = now + USUAL_DISPATCH.min((self.deadline - now) / 2);
-        let done =
-            match until(Some(usual), job.as_mut()).await {
-                Some(done) => done,
-                // Boxed, to keep the future of every call small.
-                None => Box::pin(async {
-                    let refusal = tokio::select! {
+        let done = match until(Some(usual), job.as_mut()).await {
+            Some(done) => done,
+            // Boxed, to keep the future of every call small.
+            None => {
+                Box::pin(async {
+                    let is_late = tokio::select! {
                         biased;
                         done = job.as_mut() => return Ok(done),
-                        () = sleep_until(self.shed_by()) => Unanswered::Shed(Limit::PeerRuntime),
-                        () = self.peer.node.shutting_down() => CallError::ShuttingDown.into(),
+                        () = sleep_until(self.shed_by()) => true,
+                        () = self.peer.node.shutting_down() => false,
                     };
                     if job.revoke() {
-                        return Err(refusal);
+                        let state =
+                            || format!("no worker thread was free for {:.1?}", now.elapsed());
+                        return Err(match is_late {
+                            true => self.shed(Limit::PeerRuntime, state),
+                            false => CallError::ShuttingDown.into(),
+                        });
                     }
                     until(Some(self.deadline), job.as_mut())
                         .await
                         .ok_or(CallError::DeadlinePassed.into())
                 })
-                .await?,
-            };
+                .await?
+            }
+        };
         done.ok_or_else(|| CallError::Failed("the handler did not finish".into()))?
     }
 }

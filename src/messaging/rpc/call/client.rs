@@ -12,6 +12,7 @@ use super::FailFast;
 use super::attempt::{Attempt, is_large};
 use super::exchange::Progress;
 use crate::error::{AssociationError, CallError, Limit};
+use crate::node_state::decisions::log_decision;
 use crate::payload::context::CallContext;
 use crate::peer::PeerCore;
 use crate::peer::limits::{CallsOfName, DEFAULT_TIMEOUT};
@@ -65,6 +66,7 @@ pub(super) async fn run(
     };
     let watched = (fail_fast != FailFast::Never).then_some(peer);
     let until_sent = (fail_fast == FailFast::UntilSent).then(|| call.progress.clone());
+    let state = || peer.limits().outgoing.permits.describe(tier, Some(of_name.id));
     let result = until(
         Some(deadline),
         pin!(async {
@@ -80,6 +82,15 @@ pub(super) async fn run(
             let admitted =
                 unless_unreachable(pin!(call.admit(limits, of_name, request)), watched, None).await;
             let mut permit = admitted.map_err(unreachable)??;
+            if permit.has_waited() {
+                log_decision!(
+                    peer = %peer.address,
+                    method = &*of_name.name,
+                    waited = ?began.elapsed(),
+                    state = state(),
+                    "an outgoing call has waited for a permit"
+                );
+            }
             let mut copy = call.copy_if_excess(&permit);
             let mut tried = None;
             loop {
@@ -98,6 +109,12 @@ pub(super) async fn run(
                     matches!(result, Err(CallError::TooMany)) && call.limit == Limit::TotalMemory;
                 if let Some(request) = copy.take_if(|_| lacks_memory) {
                     permit.apply_brake();
+                    log_decision!(
+                        peer = %peer.address,
+                        method = &*of_name.name,
+                        state = state(),
+                        "braking outgoing calls, because the peer has no memory for them"
+                    );
                     drop(permit);
                     call.on_timeout = CallError::TooMany;
                     let admitted = unless_unreachable(
@@ -142,7 +159,18 @@ pub(super) async fn run(
                 // It has waited behind requests that the peer has no memory for.
                 let is_memory = call.limit == Limit::LargeRequests
                     && status.link.as_ref().is_some_and(|link| link.peer_lacks_memory());
-                call.progress.on_limit(if is_memory { Limit::TotalMemory } else { call.limit });
+                let limit = if is_memory { Limit::TotalMemory } else { call.limit };
+                log_decision!(
+                    peer = %peer.address,
+                    method = &*of_name.name,
+                    ?limit,
+                    sent = call.progress.is_sent(),
+                    waited = ?began.elapsed(),
+                    time_left = ?(deadline - Instant::now()),
+                    state = state(),
+                    "an outgoing call was shed"
+                );
+                call.progress.on_limit(limit);
                 CallError::TooMany
             }
             CallError::NotConnected(_) => CallError::NotConnected(status.why_not_connected()),

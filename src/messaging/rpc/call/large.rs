@@ -103,7 +103,9 @@ impl<R: ReceiveHalf> Large<R> {
                     pin!(holder.reserve(Class::Request(tier), len)),
                 )
                 .await
-                .ok_or(Unanswered::Shed(Limit::TotalMemory))?,
+                .ok_or_else(|| {
+                    admission.shed(Limit::TotalMemory, || holder.describe(len as u64))
+                })?,
             };
             let message = self.read(header, (admission, tier), &transfer, missing).await?;
             Ok(Received { message, memory: Some(memory), slot: None })

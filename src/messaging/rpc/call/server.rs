@@ -213,12 +213,13 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
         let Header { name, time_left, priority } = read_header(&header)?;
         let entry = name.and_then(|name| self.callee.handler(name));
         let deadline = arrived.checked_add(time_left).unwrap_or_else(|| after(time_left));
-        let admission = Admission { peer: &negotiated.peer, deadline, priority };
+        let method = name.unwrap_or_default();
+        let admission = Admission { peer: &negotiated.peer, method, deadline, priority };
         let limit = entry.as_ref().and_then(|entry| entry.limit.as_ref());
         let unanswered = match name.is_some_and(|name| name != LIST) && entry.is_none() {
             true => CallError::NoHandler.into(),
             false => {
-                let of_name = negotiated.peer.limits().incoming.calls_of(name.unwrap_or_default());
+                let of_name = negotiated.peer.limits().incoming.calls_of(method);
                 let transfer = pipeline.requests.begin(
                     Flow::new(of_name.id, time_left),
                     large.unread(),
@@ -233,7 +234,7 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
             }
         };
         pipeline
-            .measure(RequestKind::Call, name.unwrap_or_default(), entry.as_deref())
+            .measure(RequestKind::Call, method, entry.as_deref())
             .end(Err(unanswered.error().into()));
         let early_refusals = negotiated.extensions.early_refusals;
         if !early_refusals && matches!(unanswered, Unanswered::Shed(Limit::PeerLargeRequests)) {
@@ -262,9 +263,9 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
         let name = known.filter(|known| **known == *name).unwrap_or_else(|| name.into());
         request.message.advance(request.message.len() - payload.len());
         let deadline = arrived.checked_add(time_left).unwrap_or_else(|| after(time_left));
-        let admission = Admission { peer, deadline, priority: extensions.priority };
+        let priority = extensions.priority;
         let mut from = negotiated.sender().with_request(extensions.values, Some(deadline));
-        from.context_mut().priority = extensions.priority;
+        from.context_mut().priority = priority;
         let mut measured = callee.pipeline().measure(RequestKind::Call, &name, entry.as_deref());
         let served = async {
             let mut entry = entry.ok_or(CallError::NoHandler)?;
@@ -281,6 +282,7 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
             };
             let mut clearance = Clearance::default();
             if entry.limit.is_some() || throttle.may_wait() {
+                let admission = Admission { peer, method: &name, deadline, priority };
                 clearance = Box::pin(throttle.admit(admission, entry.limit.as_ref())).await?;
                 entry = callee.handler(&name).ok_or(CallError::NoHandler)?;
             }
@@ -305,7 +307,8 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
                 let entry = callee.handler(&call.name).ok_or(CallError::NoHandler)?;
                 call.handle(&callee, entry).await
             });
-            admission.dispatched(job).await
+            let method = entry.registration.name.as_deref().unwrap_or_default();
+            Admission { peer, method, deadline, priority }.dispatched(job).await
         };
         let (response, outcome) = match served.await {
             Ok((response, outcome)) => (Some(response), outcome),
@@ -345,8 +348,8 @@ impl Admitted {
             Some(running) => running.start(Instant::now(), deadline),
             // Any number of calls may have been dispatched before the first of them has made its response.
             None if peer.node.config.runtime == Runtime::Isolated && clearance.memory.is_none() => {
-                clearance.memory =
-                    throttle.memory(Admission { peer, deadline, priority: None }).await?;
+                let admission = Admission { peer, method: name, deadline, priority: None };
+                clearance.memory = throttle.memory(admission).await?;
             }
             None => {}
         }

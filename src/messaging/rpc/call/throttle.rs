@@ -117,7 +117,8 @@ impl Throttle<'_> {
             }
             None
         };
-        Box::pin(admission.wait(waiting.map(Some), admission.shed_by(), Limit::TotalMemory)).await
+        let (by, state) = (admission.shed_by(), || holder.describe(len));
+        Box::pin(admission.wait(waiting.map(Some), by, Limit::TotalMemory, state)).await
     }
 
     /// For a response that is as long as the method's latest large one.

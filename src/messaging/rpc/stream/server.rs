@@ -14,6 +14,7 @@ use super::handler::Unaccepted;
 use crate::backend::{BackendLink, BidiError, Ends, SendHalf, StreamMonitor, Traffic};
 use crate::error::CallError;
 use crate::messaging::rpc::messages::receive;
+use crate::node_state::decisions::log_decision;
 use crate::peer::PeerCore;
 use crate::peer::caller_link::RawStream;
 use crate::peer::inbound::Fault;
@@ -132,6 +133,12 @@ impl<L: BackendLink> Arrived<L> {
         let task = async move {
             let run = async {
                 let Some(permit) = Box::pin(incoming.admit()).await else {
+                    log_decision!(
+                        peer = %incoming.peer.address,
+                        name = incoming.name,
+                        state = incoming.limits().accepted.describe(incoming.tier, None),
+                        "refusing a stream that has got no handler"
+                    );
                     if incoming.peer.memory.has_many_streams() {
                         return stream.refuse_for_memory();
                     }
@@ -200,6 +207,12 @@ impl<L: BackendLink> Incoming<L> {
         if let Some(permit) = limits.accepted.try_acquire(tier) {
             return Some(permit);
         }
+        log_decision!(
+            peer = %self.peer.address,
+            name = self.name,
+            state = limits.accepted.describe(tier, None),
+            "holding back an incoming stream"
+        );
         let _queued = limits.queue.subscribe();
         limits.contended.notify_waiters();
         let stalled = async {

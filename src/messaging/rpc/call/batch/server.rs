@@ -16,10 +16,13 @@ use crate::error::CallError;
 use crate::messaging::rpc::call::server::{Callee, Server, Source, reject};
 use crate::messaging::rpc::call::throttle::send_response;
 use crate::messaging::rpc::messages::{keeping, read_exact, receive, write_all};
+use crate::node_state::decisions::log_decision;
 use crate::node_state::memory::Charge;
 use crate::peer::limits::Held;
 use crate::util::tasks::{after_ready_tasks, until};
-use crate::wire::batch::{BatchId, HEAD, Index, MAX_CALLS, MAX_MESSAGE, Requests, put_opening};
+use crate::wire::batch::{
+    BatchId, HEAD, Index, MAX_CALLS, MAX_MESSAGE, Malformed, Requests, put_opening,
+};
 use crate::wire::bidi::{Kind, Tier};
 use crate::wire::frame::PREFIX;
 
@@ -87,14 +90,18 @@ pub(crate) async fn serve<C: Callee>(
     mut out: <C::Link as BackendLink>::SendHalf,
     mut arriving: <C::Link as BackendLink>::ReceiveHalf,
 ) -> Option<()> {
-    let (negotiated, mut requests) = (callee.negotiated(), Requests::new(count)?);
+    let negotiated = callee.negotiated();
+    let log_malformed = |reason: &Malformed| {
+        log_decision!(peer = %negotiated.peer.address, %reason, "dropping a malformed batch of calls");
+    };
+    let mut requests = Requests::new(count).inspect_err(log_malformed).ok()?;
     let (responses, finished) = mpsc::unbounded_channel();
     let (mut calls, mut index) = (Vec::with_capacity(count.into()), 0);
     let at = Instant::now();
     while requests.has_next() {
         let mut head = [0; HEAD];
         read_exact(&mut arriving, &mut head[..]).await.ok()?;
-        let (tier, len) = requests.read_head(head)?;
+        let (tier, len) = requests.read_head(head).inspect_err(log_malformed).ok()?;
         let charge = negotiated.peer.memory.admit_call(tier, len);
         let message = receive(&mut arriving, len).await.ok()?.freeze();
         match charge {
