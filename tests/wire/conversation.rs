@@ -306,8 +306,8 @@ async fn beside_a_flow_stream_the_hello_also_lists_the_later_extensions() {
         &[9, 0],                                        // batches,
         &[10, 0],                                       // early refusals,
         &[11, 0],                                       // credit,
-        &[12, 12, 0, 1, 0, 0, 0, 1, 0, 0, 0, 1, 0, 0],  // own streams,
-        &[13, 0],                                       // kept watches
+        &[13, 0],                                       // kept watches,
+        &[12, 12, 0, 1, 0, 0, 0, 1, 0, 0, 0, 1, 0, 0],  // own streams
     ];
     let stage = Stage::new(0, "cluster-quic/1+flow");
     let mut talk = stage.connect(false).await;
