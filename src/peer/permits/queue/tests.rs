@@ -151,7 +151,7 @@ fn if_no_call_seems_to_fit_one_goes_through_and_its_success_frees_the_others() {
     assert_eq!(bench.queue.ready_since(), None);
     bench.at(510).succeed(calls[0]);
     assert_eq!([bench.pop(), bench.pop()], [Some(calls[1]), Some(calls[2])]);
-    assert_eq!(bench.queue.probe, None, "the estimate has begun anew");
+    assert_eq!(bench.queue.probe, None, "the estimate was reset");
 }
 
 #[test]
