@@ -167,6 +167,12 @@ pub(crate) trait BackendLink: Clone + Send + Sync + 'static {
         false
     }
 
+    /// How many directions of streams, including lanes, this side still holds in QUIC.
+    #[cfg(feature = "simulation")]
+    fn open_halves(&self) -> usize {
+        0
+    }
+
     /// What the backend knows of the connection. The fields that the hello fills stay at their defaults.
     fn info(&self) -> ConnectionInfo;
 

@@ -40,6 +40,10 @@ pub(crate) trait DynCallerLink: Send + Sync {
     #[cfg(feature = "simulation")]
     fn abort(&self);
 
+    /// See [`BackendLink::open_halves`].
+    #[cfg(feature = "simulation")]
+    fn open_halves(&self) -> usize;
+
     /// The peer's limit on calls, if it is lower than ours. `permits` gets that limit, so that later calls wait there.
     fn call_limit(&self, permits: &Pool) -> Option<&Pool>;
 
@@ -180,6 +184,11 @@ impl<L: BackendLink> DynCallerLink for CallerLink<L> {
     #[cfg(feature = "simulation")]
     fn abort(&self) {
         self.link.close(&AssociationError::ShuttingDown);
+    }
+
+    #[cfg(feature = "simulation")]
+    fn open_halves(&self) -> usize {
+        self.link.open_halves()
     }
 
     fn call_limit(&self, permits: &Pool) -> Option<&Pool> {

@@ -9,11 +9,17 @@ pub use super::pipe::{Counts, Jitter, Passage, Pipe, PipeId, Random, Running, St
 pub use super::socket::{SendFault, Socket};
 use crate::config::{Config, ConfigBuilder};
 use crate::identity::Identity;
+use crate::peer::Peer;
 use crate::transport::ClusterTransport;
 
 /// The socket of the node with this number.
 pub fn socket_of(number: u8) -> SocketAddr {
     ([127, 0, 0, 1], 1000 + u16::from(number)).into()
+}
+
+/// How many directions of QUIC streams, including lanes, the node holds on its present connection to `peer`.
+pub fn open_halves(peer: &Peer) -> usize {
+    peer.0.status().link.as_ref().map_or(0, |link| link.open_halves())
 }
 
 #[doc(hidden)]

@@ -312,6 +312,12 @@ impl BackendLink for QuicLink {
         self.streams.flow.is_credit_scarce()
     }
 
+    #[cfg(feature = "simulation")]
+    fn open_halves(&self) -> usize {
+        // Each clone of the link holds both, and each open half only the first.
+        Arc::strong_count(&self.streams) - Arc::strong_count(&self._timestamps)
+    }
+
     fn info(&self) -> ConnectionInfo {
         let alpn = alpn(&self.connection);
         // The wire version, without its extensions.
