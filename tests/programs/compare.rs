@@ -6,8 +6,9 @@ use kit::seeds::simulate;
 
 use crate::application::{Application, Outcome, Timings};
 use crate::grpc::Tonic;
-use crate::library::{LINK_BUFFER, Library};
+use crate::library::Library;
 use crate::model::Model;
+use crate::nodes::LINK_BUFFER;
 use crate::program::{Probe, Program, Step};
 use crate::{KIB, MS, SECOND};
 
@@ -40,32 +41,66 @@ pub(crate) fn on_tonic(program: &Program) -> Outcome<Timings> {
 
 /// Returns the library's time as a part of what it may take.
 pub(crate) fn check(program: &Program) -> Outcome<f64> {
-    let ideal = simulate(async || {
-        let application = Application::new(program);
-        let model = Model::new(&application);
-        application.run(model, 86_400 * SECOND).await.expect("the model finishes every program")
-    });
-    let allowed =
-        |ideal: Duration| ideal.mul_f64(FACTOR) + ROUND_TRIPS * program.rtt() + TIMER_SLACK;
-    // Each hop of a request, there and back, may be the first use of a connection's direction.
-    let hops = program.loads.iter().map(|load| program.chain(load.handler).count()).max();
-    let total = allowed(ideal.total) + 2 * hops.unwrap() as u32 * slow_start(program, usize::MAX);
-    // Calls have their default deadline, unless that leaves the model no time to spare.
-    let real = on_library(program, total.max(10 * SECOND))?;
-    let mut faults = Vec::new();
-    if real.total > total {
-        faults.push(format!(
-            "it took {:?}, the model {:?}, allowed {total:?}",
-            real.total, ideal.total
-        ));
+    let allowance = Allowance::of(program);
+    allowance.judge(program, on_library(program, allowance.within())?)
+}
+
+/// How long the library may take for a program.
+pub(crate) struct Allowance {
+    ideal: Timings,
+    total: Duration,
+}
+
+impl Allowance {
+    /// Runs the program on the model, with a runtime of its own.
+    pub(crate) fn of(program: &Program) -> Self {
+        let ideal = simulate(async || {
+            let application = Application::new(program);
+            let model = Model::new(&application);
+            application.run(model, 86_400 * SECOND).await.expect("the model finishes every program")
+        });
+        // Each hop of a request, there and back, may be the first use of a connection's direction.
+        let hops = program.loads.iter().map(|load| program.chain(load.handler).count()).max();
+        let total = allowed(program, ideal.total)
+            + 2 * hops.unwrap() as u32 * slow_start(program, usize::MAX);
+        Self { ideal, total }
     }
-    for ((probe, real), ideal) in program.probes.iter().zip(real.probes).zip(ideal.probes) {
-        let limit = allowed(ideal) + 2 * slow_start(program, probe.len) + queueing(program, probe);
-        if real > limit {
-            faults.push(format!("{probe:?} took {real:?}, the model {ideal:?}, allowed {limit:?}"));
+
+    /// Calls have their default deadline, unless that leaves the model no time to spare.
+    pub(crate) fn within(&self) -> Duration {
+        self.total.max(10 * SECOND)
+    }
+
+    /// Returns the `real` time as a part of what the library may take.
+    pub(crate) fn judge(&self, program: &Program, real: Timings) -> Outcome<f64> {
+        let Self { ideal, total } = self;
+        let mut faults = Vec::new();
+        if real.total > *total {
+            faults.push(format!(
+                "it took {:?}, the model {:?}, allowed {total:?}",
+                real.total, ideal.total
+            ));
+        }
+        for ((probe, real), ideal) in program.probes.iter().zip(real.probes).zip(&ideal.probes) {
+            let limit = allowed(program, *ideal)
+                + 2 * slow_start(program, probe.len)
+                + queueing(program, probe);
+            if real > limit {
+                faults.push(format!(
+                    "{probe:?} took {real:?}, the model {ideal:?}, allowed {limit:?}"
+                ));
+            }
+        }
+        if faults.is_empty() {
+            Ok(real.total.div_duration_f64(*total))
+        } else {
+            Err(faults.join("; "))
         }
     }
-    if faults.is_empty() { Ok(real.total.div_duration_f64(total)) } else { Err(faults.join("; ")) }
+}
+
+fn allowed(program: &Program, ideal: Duration) -> Duration {
+    ideal.mul_f64(FACTOR) + ROUND_TRIPS * program.rtt() + TIMER_SLACK
 }
 
 /// How long a congestion window takes to grow to so many `bytes`, or to fill the link.

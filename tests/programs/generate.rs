@@ -43,6 +43,7 @@ const SIZES_BYTES: [usize; 9] =
 /// What a program moves at most, to bound its CPU time.
 const IN_PROCESS_BYTES: usize = 400 * MIB;
 const QUIC_BYTES: usize = 80 * MIB;
+const SHORT_BYTES: usize = 16 * MIB;
 /// A request counts as at least so many bytes.
 const REQUEST_BYTES: usize = 20 * KIB;
 
@@ -57,16 +58,21 @@ struct Generator {
 }
 
 pub(crate) fn program(seed: u64) -> Program {
-    of_kinds(seed, &KINDS)
+    of_kinds(seed, &KINDS, usize::MAX)
+}
+
+/// It moves fewer bytes, for tests that spend their CPU time on something else too.
+pub(crate) fn short_program(seed: u64) -> Program {
+    of_kinds(seed, &KINDS, SHORT_BYTES)
 }
 
 /// It needs nothing but gRPC.
 pub(crate) fn grpc_program(seed: u64) -> Program {
     let kinds = [Kind::GrpcUnary, Kind::GrpcDownload, Kind::GrpcUpload, Kind::GrpcDuplex];
-    Program { probes: Vec::new(), ..of_kinds(seed, &kinds) }
+    Program { probes: Vec::new(), ..of_kinds(seed, &kinds, usize::MAX) }
 }
 
-fn of_kinds(seed: u64, kinds: &[Kind]) -> Program {
+fn of_kinds(seed: u64, kinds: &[Kind], max_bytes: usize) -> Program {
     let mut random = Random::new(seed);
     let link = Link {
         megabits_per_second: random.pick(&[50, 100, 100, 1000]),
@@ -90,18 +96,18 @@ fn of_kinds(seed: u64, kinds: &[Kind]) -> Program {
     let kinds = [(); 2].map(|()| random.pick(kinds));
     // Most limits count bytes, so one size is large.
     let sizes = [random.pick(&SIZES_BYTES), random.pick(&SIZES_BYTES[5..])];
-    Generator { random, program, kinds, sizes }.finish()
+    Generator { random, program, kinds, sizes }.finish(max_bytes)
 }
 
 impl Generator {
-    fn finish(mut self) -> Program {
+    fn finish(mut self, max_bytes: usize) -> Program {
         let loads = self.random.pick(&[1, 1, 2, 2, 3]);
         let bytes = if self.program.link().is_some() { QUIC_BYTES } else { IN_PROCESS_BYTES };
         // The model has no limit, and the library promises to act likewise within a third of its own.
         let total = self.program.settings.total_memory;
         let bytes = total.map_or(bytes, |total| bytes.min(total as usize / 3));
         for _ in 0..loads {
-            self.add_load(bytes / loads);
+            self.add_load(bytes.min(max_bytes) / loads);
         }
         self.add_wait();
         self.add_probes();

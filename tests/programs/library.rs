@@ -1,18 +1,14 @@
 //! The library as a program's transport.
 
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::pin::pin;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use cluster_quic::simulation::unstable::Pipe;
-use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::tonic::Channel;
 use cluster_quic::{
-    ByteStream, ClusterTransport, Config, Congestion, Duplex, Feed, GossipTopic, InProcessNetwork,
-    Method, Topic, Upload,
+    ByteStream, ClusterTransport, Duplex, Feed, GossipTopic, Method, Topic, Upload,
 };
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
@@ -20,13 +16,10 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::application::{Application, Outcome, Request, RequestId, Transport};
-use crate::program::{HandlerId, Items, Kind, Program, Settings};
-use crate::{grpc, zeros};
+use crate::program::{HandlerId, Items, Kind};
+use crate::{grpc, nodes, zeros};
 
 pub(crate) type AnyError = Box<dyn Error + Send + Sync>;
-
-/// A link's queue holds what it carries in this time.
-pub(crate) const LINK_BUFFER: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Serialize, Deserialize)]
 struct Item(RequestId, #[serde(with = "cluster_quic::shared_bytes")] Bytes);
@@ -43,10 +36,19 @@ pub(crate) struct Library {
 }
 
 impl Library {
-    /// Starts the nodes, and connects the pairs that the program may use.
+    /// Starts new nodes for the program.
     pub(crate) async fn start(application: &Arc<Application>, within: Duration) -> Arc<Self> {
+        let (_, nodes) = nodes::start(&application.program);
+        Self::on(nodes, application, within).await
+    }
+
+    /// Sets the program's handlers on `nodes`, and connects the pairs that it may use.
+    pub(crate) async fn on(
+        nodes: Vec<ClusterTransport>,
+        application: &Arc<Application>,
+        within: Duration,
+    ) -> Arc<Self> {
         let program = &application.program;
-        let nodes = start_nodes(program);
         for node in &nodes {
             for (id, handler) in program.handlers.iter().enumerate() {
                 serve(node, name(id), handler.kind, Arc::clone(application));
@@ -126,45 +128,6 @@ fn name(handler: HandlerId) -> &'static str {
     static NAMES: LazyLock<[String; 16]> =
         LazyLock::new(|| std::array::from_fn(|id| format!("handler-{id}")));
     &NAMES[handler]
-}
-
-fn config(settings: Settings) -> Config {
-    let mut config = Config::builder("programs");
-    if let Some(lanes) = settings.tell_lanes {
-        config = config.tell_lanes(lanes);
-    }
-    if let Some(bytes) = settings.total_memory {
-        config = config.total_memory(bytes);
-    }
-    if settings.cubic {
-        config = config.congestion(Congestion::Cubic);
-    }
-    config.build().unwrap()
-}
-
-fn start_nodes(program: &Program) -> Vec<ClusterTransport> {
-    let config = config(program.settings);
-    let hosts = (0..=program.bystander()).map(|id| format!("node-{id}"));
-    let Some(link) = program.link() else {
-        let network = InProcessNetwork::with_seed(program.seed);
-        let start = |host: String| ClusterTransport::in_process(config.clone(), &network, &host);
-        return hosts.map(|host| start(host).unwrap()).collect();
-    };
-    let simulation = Simulation::new(program.seed, Link::new());
-    let nodes = Vec::from_iter(hosts.map(|host| simulation.start(config.clone(), &host).unwrap()));
-    let rate = link.bytes_per_second() as f64;
-    let queue = (rate * LINK_BUFFER.as_secs_f64()) as u64;
-    let pipe = Pipe { rate: Some(rate), delay: link.rtt / 2, queue, ..Pipe::default() };
-    let mut pipes = BTreeMap::new();
-    for a in 0..nodes.len() {
-        for b in 0..a {
-            let both_ways = [program.route(a, b), program.route(b, a)].map(|route| {
-                *pipes.entry(route).or_insert_with(|| simulation.network().pipe(pipe.clone()))
-            });
-            simulation.route(&nodes[a], &nodes[b], both_ways);
-        }
-    }
-    nodes
 }
 
 fn intercept(node: &ClusterTransport) {

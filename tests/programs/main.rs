@@ -1,13 +1,15 @@
 //! Ordinary programs finish on the library, and about as soon as on an ideal transport.
 //!
 //! * `generate` draws a `program` from a seed.
-//! * `application` runs it, on the `model` or on the `library`, and `compare` judges the times.
+//! * `application` runs it, on the `model` or on the `library` and its `nodes`, and `compare` judges the times.
+//! * `faults` runs such a program after crashes, partitions and cancellations, while the application keeps its handles.
 //! * `limits`, `memory`, `streams`, `feeds`, `bursts`, `fans`, `saturation`, `outages` and `moves` have written programs, with exact expectations.
 
 mod application;
 mod bursts;
 mod compare;
 mod fans;
+mod faults;
 mod feeds;
 mod generate;
 mod grpc;
@@ -16,6 +18,7 @@ mod limits;
 mod memory;
 mod model;
 mod moves;
+mod nodes;
 mod outages;
 mod program;
 mod saturation;
