@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use kit::star::Star;
 use serde_bytes::ByteBuf;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -362,4 +362,32 @@ async fn queued_tells_name_the_total_and_make_idle_connections_return_their_cred
     let before = star.server.used_memory();
     sleep(3 * SECOND).await;
     assert!(before - star.server.used_memory() > 5 * MIB as u64);
+}
+
+/// Each blocked stream asks for 256 KiB of credit, so together they ask for more than 4 GiB.
+#[tokio::test(start_paused = true)]
+async fn the_credit_for_a_broadcast_to_many_subscriptions_is_returned() {
+    const NEWS: Feed<(), ByteBuf> = Feed::new("news");
+    let pair = Pair::new(Some(32 << 30), 1000, MS(2)).await;
+    let news = watch::Sender::new(());
+    NEWS.serve_with(&pair.server, news.clone(), async |news, _, ()| {
+        Ok(stream::unfold(news.subscribe(), async |mut news| {
+            news.changed().await.ok()?;
+            Some((vec![0; 20 * KIB].into(), news))
+        }))
+    })
+    .unwrap();
+    let idle = pair.client.used_memory();
+    let subscribe =
+        async |_| NEWS.subscribe(&pair.client, pair.server.address(), &()).await.unwrap();
+    let subscriptions = join_all((0..24_000).map(subscribe)).await;
+    news.send(()).unwrap();
+    sleep(SECOND).await;
+    drop(subscriptions);
+    sleep(120 * SECOND).await;
+    // An idle connection keeps credit for three of the sender's congestion windows, or 512 KiB.
+    let link = pair.server.peer_stats(pair.client.address()).unwrap().link.unwrap();
+    let credit = (3 * link.congestion_window).max(512 << 10);
+    let used = pair.client.used_memory();
+    assert!(used <= idle + credit, "{used} B: {idle} B when idle, and up to {credit} B of credit");
 }

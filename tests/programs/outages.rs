@@ -1,8 +1,11 @@
 //! A short outage is no overload: the calls that queue meanwhile succeed afterwards.
 
+use std::sync::Arc;
+
 use cluster_quic::group::Group;
 use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::{Config, Method};
+use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -69,4 +72,29 @@ async fn paused_servers_shed_no_write() {
 #[tokio::test(start_paused = true)]
 async fn stalled_handlers_shed_no_write() {
     write_through(Outage::Stall, 2000).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn lockstep_rounds_succeed_after_one_has_timed_out() {
+    /// The request is the number of the round.
+    const ARRIVE: Method<usize, ()> = Method::new("arrive");
+    const PARTICIPANTS: usize = 1000;
+    let simulation = Simulation::new(1, Link::new());
+    let start = |host| simulation.start(Config::builder("test").build().unwrap(), host).unwrap();
+    let [client, server] = ["client", "server"].map(start);
+    let rounds = [PARTICIPANTS - 1, PARTICIPANTS, PARTICIPANTS, PARTICIPANTS];
+    let barriers = Arc::new(rounds.map(|_| Barrier::new(PARTICIPANTS)));
+    ARRIVE
+        .serve_with(&server, barriers, async |barriers, _, round| {
+            barriers[round].wait().await;
+            Ok(())
+        })
+        .unwrap();
+    let mut successes = Vec::new();
+    for (round, present) in rounds.into_iter().enumerate() {
+        let calls: JoinSet<_> =
+            (0..present).map(|_| ARRIVE.call(&client, server.address(), &round)).collect();
+        successes.push(calls.join_all().await.into_iter().flatten().count());
+    }
+    assert_eq!(successes, [0, PARTICIPANTS, PARTICIPANTS, PARTICIPANTS]);
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::task::{Poll, ready};
 use std::time::Duration;
 
 use cluster_quic::simulation::{Link, Simulation};
@@ -14,7 +15,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use interop::{Message, Server, TestClient, TestServer};
 use serde_bytes::ByteBuf;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, coop};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{KIB, MIB, MS, SECOND};
@@ -185,6 +186,25 @@ async fn ten_thousand_grpc_streams_of_each_kind_are_open_at_once() {
         async { tokio::join!(join_all((0..10_000).map(watch)), join_all((0..10_000).map(duplex))) };
     let (watches, _duplexes) = timeout(2 * SECOND, opening).await.unwrap();
     assert_eq!(stream::iter(watches).flatten().map(Result::unwrap).count().await, 10_000);
+}
+
+/// One message that uses tokio's budget, as the body of every unary RPC does if tokio-stream has its feature `rt`.
+fn budgeted_message() -> impl stream::Stream<Item = Message> {
+    let mut message = Some(Message::new(100, &[]));
+    stream::poll_fn(move |cx| {
+        ready!(coop::poll_proceed(cx)).made_progress();
+        Poll::Ready(message.take())
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_exhausted_task_budget_turns_no_rpc_into_a_stream() {
+    let config = Config::builder("test").total_memory(512 << 20).build().unwrap();
+    let pair = Pair::with_config(1000, MS(2), config);
+    let rpc = async |_| pair.grpc.clone().upload(budgeted_message()).await;
+    let successes = join_all((0..10_000).map(rpc)).await.into_iter().flatten().count();
+    let stats = pair.client.peer_stats(pair.server.address()).unwrap().calls;
+    assert_eq!((successes, stats.made, stats.streams_opened), (10_000, 10_000, 0));
 }
 
 #[tokio::test(start_paused = true)]
