@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::{
-    ByteStream, CallContext, CallError, ClusterTransport, Duplex, Feed, GossipTopic, Method, Peer,
-    Received, RequestKind, Topic, Upload, WeakTransport,
+    ByteStream, CallContext, CallError, ClusterTransport, Duplex, Feed, GossipTopic, ItemReceiver,
+    ItemSender, Method, Peer, Received, RequestKind, Topic, Upload, WeakTransport,
 };
 use futures_util::{StreamExt, stream};
 use serde_bytes::ByteBuf;
@@ -14,6 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
 use crate::journal::Entry;
+use crate::kept::Role;
 use crate::member::Context;
 use crate::operation::Kind;
 use crate::payload::Request;
@@ -120,7 +121,8 @@ pub(crate) fn serve(node: &ClusterTransport, context: &Arc<Context>) {
         async move { Ok(stream::iter(0..request.response).then(item)) }
     };
     FEED.serve(node, feed).unwrap();
-    node.on_stream(ECHO, echo).unwrap();
+    let cx = own();
+    node.on_stream(ECHO, move |stream| echo(Arc::clone(&cx), stream)).unwrap();
     let cx = own();
     node.on_stream(UPLOAD, move |stream| upload(Arc::clone(&cx), stream)).unwrap();
     let typed_upload = TYPED_UPLOAD.serve_with(node, own(), |cx, _, (), mut chunks| async move {
@@ -129,14 +131,11 @@ pub(crate) fn serve(node: &ClusterTransport, context: &Arc<Context>) {
             bytes.extend_from_slice(&chunk?);
         }
         handle(&cx, &bytes, None);
+        cx.keep(Role::UploadHandler, chunks);
         Ok(bytes.len())
     });
-    let duplex = DUPLEX.serve(node, |_, (), mut items, mut echoes| async move {
-        while let Some(item) = items.recv().await {
-            echoes.send(&item?).await?;
-        }
-        Ok(())
-    });
+    let duplex =
+        DUPLEX.serve_with(node, own(), |cx, _, (), items, echoes| duplex(cx, items, echoes));
     typed_upload.and(duplex).unwrap();
     crate::grpc::serve(node, own());
     crate::surge::serve(node);
@@ -233,7 +232,27 @@ async fn fallible_call(
     Ok(call(cx, from, bytes).await)
 }
 
-async fn echo(stream: ByteStream) -> io::Result<()> {
+/// Echoes the items until they end, or until an empty one.
+async fn duplex(
+    cx: Arc<Context>,
+    mut items: ItemReceiver<ByteBuf>,
+    mut echoes: ItemSender<ByteBuf>,
+) -> Result<(), String> {
+    loop {
+        match items.recv().await {
+            Some(Ok(item)) if item.is_empty() => return Ok(()),
+            Some(Ok(item)) => echoes.send(&item).await?,
+            Some(Err(error)) => {
+                // Returning an error ends the echoes, although their sender lives on.
+                cx.keep(Role::DuplexHandler, (items, echoes));
+                return Err(error.into());
+            }
+            None => return Ok(()),
+        }
+    }
+}
+
+async fn echo(cx: Arc<Context>, stream: ByteStream) -> io::Result<()> {
     let shutting_down = stream.shutting_down();
     let (mut reader, mut writer) = stream.into_split();
     let echo = async {
@@ -242,9 +261,11 @@ async fn echo(stream: ByteStream) -> io::Result<()> {
     };
     tokio::select! {
         biased;
-        () = shutting_down => Ok(()),
-        result = echo => result,
+        () = shutting_down => return Ok(()),
+        result = echo => result?,
     }
+    cx.keep(Role::ByteStreamHandler, (reader, writer));
+    Ok(())
 }
 
 /// A stream that was cut short must end with an error, or it counts as a damaged message.

@@ -19,6 +19,7 @@ mod engine;
 mod grpc;
 mod handlers;
 mod journal;
+mod kept;
 mod member;
 mod on_hosts;
 mod operation;

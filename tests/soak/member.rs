@@ -1,7 +1,7 @@
 //! A member in either world: a node with its membership, the handlers and the workload, which records what it sees.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use atomr_core::actor::ActorSystem;
@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::engine::Engine;
 use crate::journal::{Entry, EventKind, Journal, Life, Usage};
+use crate::kept::{Kept, Role};
 use crate::operation::{Cause, Failure, Kind, Operation, Outcome};
 use crate::schedule::Fault;
 use crate::slow_topic;
@@ -52,12 +53,21 @@ pub(crate) struct Context {
     /// Notified by each member's gossip.
     pub(crate) gossip: [Notify; MEMBERS],
     ids: AtomicU64,
+    /// The member owns them, because the node's handlers must not keep the node's streams.
+    kept: Weak<Kept>,
 }
 
 impl Context {
     /// Ids grow, and begin with the incarnation.
     pub(crate) fn id(&self) -> u64 {
         self.life.incarnation * IDS + self.ids.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Keeps the handles of a stream that has ended in both directions.
+    pub(crate) fn keep(&self, role: Role, handles: impl Send + 'static) {
+        if let Some(kept) = self.kept.upgrade() {
+            kept.add(role, handles);
+        }
     }
 
     pub(crate) fn member_at(&self, address: &Address) -> usize {
@@ -117,6 +127,7 @@ pub(crate) struct Member {
     is_removed: bool,
     workload: JoinSet<()>,
     observers: JoinSet<()>,
+    _kept: Arc<Kept>,
 }
 
 impl Member {
@@ -131,8 +142,16 @@ impl Member {
     ) -> Self {
         journal.write(Entry::Started(life));
         let (gossip, ids) = Default::default();
-        let context =
-            Arc::new(Context { life, node: node.downgrade(), addresses, journal, gossip, ids });
+        let kept = Arc::default();
+        let context = Arc::new(Context {
+            life,
+            node: node.downgrade(),
+            addresses,
+            journal,
+            gossip,
+            ids,
+            kept: Arc::downgrade(&kept),
+        });
         handlers::serve(&node, &context);
         let engine = Arc::new(match system {
             Some(system) => Engine::atomr(&node, seeds, system, &context),
@@ -148,7 +167,7 @@ impl Member {
             Group::new(&node, &context.addresses),
             engine.actors(),
         );
-        Self { workload, node, context, engine, is_removed: false, observers }
+        Self { workload, node, context, engine, is_removed: false, observers, _kept: kept }
     }
 
     /// Waits until the membership has ended, and records that. Cancel-safe.

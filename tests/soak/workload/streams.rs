@@ -6,6 +6,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::Worker;
 use super::calls::DEADLINE;
 use crate::handlers::{ECHO, FEED, UPLOAD};
+use crate::kept::Role;
 use crate::member::Context;
 use crate::operation::{Kind, Operation, ensure};
 use crate::payload::{Request, content, size, size_between};
@@ -48,7 +49,9 @@ async fn echo_once(worker: &mut Worker, to: usize) -> Option<()> {
         writer.shutdown().await?;
         ensure(reader.read(&mut [0]).await? == 0, "bytes after the last echo")
     };
-    cx.attempt(Operation { since, ..cx.operation(Kind::CloseStream, to) }, close).await
+    cx.attempt(Operation { since, ..cx.operation(Kind::CloseStream, to) }, close).await?;
+    cx.keep(Role::ByteStreamCaller, (reader, writer));
+    Some(())
 }
 
 /// Keeps a stream open on each connection, however many renewals have replaced that.
@@ -126,6 +129,9 @@ async fn subscribe_once(Worker { cx, random }: &mut Worker, to: usize) -> Option
         };
         let takes = request.delay.as_secs_f64();
         cx.attempt(Operation { takes, ..cx.operation(Kind::FeedItem, to) }, next).await?;
+    }
+    if finite {
+        cx.keep(Role::Subscriber, items);
     }
     Some(())
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_quic::{CallContext, WeakTransport};
+use cluster_quic::{CallContext, MethodError, WeakTransport};
 use serde_bytes::ByteBuf;
 use tokio::time::timeout;
 
@@ -10,6 +10,7 @@ use super::Worker;
 use super::calls::DEADLINE;
 use crate::MEMBERS;
 use crate::handlers::{DUPLEX, TYPED_UPLOAD};
+use crate::kept::Role;
 use crate::member::Context;
 use crate::operation::{Kind, Operation, ensure};
 use crate::payload::{Request, content, size_between};
@@ -55,6 +56,16 @@ async fn upload(Worker { cx, random }: &mut Worker, to: usize) -> Option<()> {
     cx.attempt(operation, send).await
 }
 
+/// How a duplex stream ends.
+#[derive(Clone, Copy)]
+enum Ending {
+    CallerFinishes,
+    /// The handler keeps both its handles then.
+    CallerFails,
+    /// The caller keeps both its handles then.
+    HandlerReturns,
+}
+
 async fn echo(Worker { cx, random }: &mut Worker, to: usize) -> Option<()> {
     let (operation, node) = opening(cx, to);
     let (since, open) = (operation.began, DUPLEX.open(node, &cx.addresses[to], &()));
@@ -69,9 +80,25 @@ async fn echo(Worker { cx, random }: &mut Worker, to: usize) -> Option<()> {
         };
         cx.attempt(operation, round_trip).await?;
     }
+    let ending =
+        random.pick(&[Ending::CallerFinishes, Ending::CallerFails, Ending::HandlerReturns]);
     let close = async {
-        items.finish().await?;
-        ensure(echoes.recv().await.transpose()?.is_none(), "items after the last echo")
+        let sender = match ending {
+            Ending::CallerFinishes => items.finish().await.map(|()| None)?,
+            Ending::CallerFails => {
+                // The handler may stop reading before the error is acknowledged.
+                let _ = items.fail(&"as drawn".into()).await;
+                return match echoes.recv().await {
+                    Some(Err(MethodError::Application(_))) => Ok(()),
+                    Some(Err(error)) => Err(error.into()),
+                    _ => ensure(false, "no error after the last echo"),
+                };
+            }
+            Ending::HandlerReturns => items.send(&ByteBuf::new()).await.map(|()| Some(items))?,
+        };
+        ensure(echoes.recv().await.transpose()?.is_none(), "items after the last echo")?;
+        cx.keep(Role::DuplexCaller, (sender, echoes));
+        Ok(())
     };
     cx.attempt(Operation { since, ..cx.operation(Kind::CloseStream, to) }, close).await
 }
