@@ -244,14 +244,19 @@ impl Pool {
         vacancy.await;
     }
 
-    /// A call that `began` then has missed its deadline at the peer.
-    pub(crate) fn on_deadline_passed(&self, tier: Tier, name: NameId, began: Instant) {
-        let mut state = self.0.lock();
-        if let Some(limit) = state.brake_limit {
-            state.update((part_of(tier), Some(name)), |queue| {
-                queue.on_deadline_passed(began, limit)
-            });
+    /// A call that `began` then has missed its deadline at the peer. Returns whether that has applied or lifted the brake.
+    pub(crate) fn on_deadline_passed(&self, tier: Tier, name: NameId, began: Instant) -> bool {
+        let (mut state, key) = (self.0.lock(), (part_of(tier), Some(name)));
+        let Some(limit) = state.brake_limit else { return false };
+        let has_changed = state.update(key, |queue| {
+            let before = queue.brake.limit();
+            queue.on_deadline_passed(began, limit, Instant::now());
+            queue.brake.limit() != before
+        });
+        if has_changed {
+            self.dispatch(state, key);
         }
+        has_changed
     }
 
     /// The numbers that decide on the calls of `name`, for the log.

@@ -2,18 +2,32 @@
 //!
 //! Many calls in flight are no overload by themselves: they may be long polls, or wait for each other. They are one if they queue at
 //! the peer for so long that callers give up. Then the excess has to wait at the caller, where it can be shed.
+//!
+//! Calls that wait for each other miss their deadlines in the same way, and none of them can succeed under the brake. So only a success
+//! shows that the brake helps. Without one it is lifted after a *round*, which is the life of one call. If calls go on failing, it
+//! holds for ever more rounds, because the peer may need that long to work off its backlog.
 
 use tokio::time::Instant;
 
-use super::estimates::Miss;
+/// Late calls apply the brake once they have filled a bucket of this size. Each adds [`MISS_WEIGHT`], and each success takes 1.
+const BUCKET: u32 = 16;
+const MISS_WEIGHT: u32 = 4;
+
+/// The most rounds for which the brake holds without a success.
+const MAX_ROUNDS: u32 = 8;
 
 #[derive(Default)]
 pub(super) struct Brake {
     /// The most calls in flight, while it is applied.
     limit: Option<u32>,
-    /// A leaky bucket, which each late call fills and each success drains.
-    missed: u64,
+    /// The level of the bucket.
+    missed: u32,
     last_success: Option<Instant>,
+    /// When the present round began. Calls that began earlier say nothing about the brake's present state.
+    round_began: Option<Instant>,
+    /// For how many rounds it holds without a success, and how many of them have failed.
+    rounds: u32,
+    failed_rounds: u32,
 }
 
 impl Brake {
@@ -25,13 +39,17 @@ impl Brake {
         self.limit.is_some_and(|limit| in_flight >= limit)
     }
 
-    pub(super) fn apply(&mut self, limit: u32) {
-        self.limit = Some(limit);
+    pub(super) fn apply(&mut self, limit: u32, now: Instant) {
+        if self.limit.replace(limit).is_none() {
+            self.round_began = Some(now);
+        }
     }
 
     pub(super) fn on_success(&mut self, now: Instant) {
         self.missed = self.missed.saturating_sub(1);
         self.last_success = Some(now);
+        self.rounds = 0;
+        self.failed_rounds = 0;
     }
 
     pub(super) fn has_succeeded_since(&self, time: Instant) -> bool {
@@ -39,16 +57,45 @@ impl Brake {
     }
 
     /// A call was late in a way that shows an overload, while more than `limit` were in flight.
-    pub(super) fn on_miss(&mut self, limit: u32) {
-        if self.missed < Miss::Shed as u64 {
-            self.missed += Miss::Cancelled as u64;
+    pub(super) fn on_miss(&mut self, limit: u32, began: Instant, now: Instant) {
+        if self.limit.is_none() && Some(began) < self.round_began {
+            return;
+        }
+        if self.missed < BUCKET {
+            self.missed += MISS_WEIGHT;
         } else {
-            self.apply(limit);
+            self.apply(limit, now);
+        }
+    }
+
+    /// A call was late, and none has succeeded since it `began`.
+    pub(super) fn on_failure(&mut self, began: Instant, now: Instant) {
+        if self.limit.is_none() || Some(began) < self.round_began {
+            return;
+        }
+        self.round_began = Some(now);
+        self.failed_rounds += 1;
+        if self.failed_rounds >= self.rounds {
+            self.lift_unproven(now);
         }
     }
 
     /// No call waits at the caller. That alone does not end an overload, because callers pause after their failures.
-    pub(super) fn on_empty_queue(&mut self, in_flight: u32) {
+    pub(super) fn on_empty_queue(&mut self, in_flight: u32, now: Instant) {
         self.limit.take_if(|limit| self.missed == 0 && in_flight < *limit / 2);
+        // But a single burst that has failed is none either.
+        let is_first = self.rounds == 0 && self.last_success < self.round_began;
+        if self.limit.is_some() && in_flight == 0 && is_first {
+            self.lift_unproven(now);
+        }
+    }
+
+    fn lift_unproven(&mut self, now: Instant) {
+        *self = Self {
+            last_success: self.last_success,
+            round_began: Some(now),
+            rounds: (2 * self.rounds).clamp(1, MAX_ROUNDS),
+            ..Self::default()
+        };
     }
 }

@@ -57,7 +57,7 @@ impl Granted {
     pub(crate) fn apply_brake(&self) {
         let mut state = self.pool.0.lock();
         if let Some(limit) = state.brake_limit {
-            state.update(self.key, |queue| queue.brake.apply(limit));
+            state.update(self.key, |queue| queue.brake.apply(limit, Instant::now()));
         }
     }
 
@@ -82,6 +82,7 @@ impl Granted {
 
 impl Drop for Granted {
     fn drop(&mut self) {
+        let now = Instant::now();
         let mut state = self.pool.0.lock();
         state.used.0[self.part] -= 1;
         let brake_limit = state.brake_limit;
@@ -90,19 +91,19 @@ impl Drop for Granted {
             match (self.took.get(), self.started.get(), self.waited) {
                 (Some(Some(took)), Some(&(at, deadline)), waited) => {
                     let budget = waited.map_or(deadline - at, |(_, wait)| wait.budget());
-                    queue.on_success(ticket, budget, *took, Instant::now());
+                    queue.on_success(ticket, budget, *took, now);
                 }
                 (None, Some(&(at, deadline)), waited) => {
                     if let Some(limit) = brake_limit {
-                        queue.on_abandoned(deadline - at, at.elapsed(), limit);
+                        queue.on_abandoned(deadline - at, at, limit, now);
                     }
                     if let Some((ticket, wait)) = waited {
-                        queue.on_miss(Miss::Cancelled, ticket, wait, Instant::now());
+                        queue.on_miss(Miss::Cancelled, ticket, wait, now);
                     }
                 }
                 _ => {}
             }
-            queue.release(self.waited);
+            queue.release(self.waited, now);
         });
         self.pool.dispatch(state, self.key);
     }

@@ -195,20 +195,34 @@ impl<W> Queue<W> {
         self.brake.holds(self.in_flight)
     }
 
-    /// A call that was sent with this `budget` is given up after it has `waited` so long. `limit` is that of the [`Brake`].
-    pub(super) fn on_abandoned(&mut self, budget: Duration, waited: Duration, limit: u32) {
+    /// A call that was `sent` with this `budget` is given up. `limit` is that of the [`Brake`].
+    pub(super) fn on_abandoned(
+        &mut self,
+        budget: Duration,
+        sent: Instant,
+        limit: u32,
+        now: Instant,
+    ) {
         let successes = self.estimates.nearest(budget);
-        if self.in_flight > limit
-            && successes.is_some_and(|successes| successes.has_grown_to(waited))
-        {
-            self.brake.on_miss(limit);
+        if !successes.is_some_and(|successes| successes.has_grown_to(now - sent)) {
+            return;
+        }
+        if !self.brake.has_succeeded_since(sent) {
+            self.brake.on_failure(sent, now);
+        }
+        if self.in_flight > limit {
+            self.brake.on_miss(limit, sent, now);
         }
     }
 
     /// A call that `began` then has missed its deadline. If none has succeeded meanwhile, a brake costs no goodput.
-    pub(super) fn on_deadline_passed(&mut self, began: Instant, limit: u32) {
-        if self.in_flight > limit && !self.brake.has_succeeded_since(began) {
-            self.brake.on_miss(limit);
+    pub(super) fn on_deadline_passed(&mut self, began: Instant, limit: u32, now: Instant) {
+        if self.brake.has_succeeded_since(began) {
+            return;
+        }
+        self.brake.on_failure(began, now);
+        if self.in_flight > limit {
+            self.brake.on_miss(limit, began, now);
         }
     }
 
@@ -249,7 +263,7 @@ impl<W> Queue<W> {
     }
 
     /// A call in flight has ended. An idle queue forgets how long calls took, unless it is idle by chance during an overload.
-    pub(super) fn release(&mut self, waited: Option<(u64, Wait)>) {
+    pub(super) fn release(&mut self, waited: Option<(u64, Wait)>, now: Instant) {
         self.in_flight -= 1;
         if let Some((ticket, wait)) = waited {
             self.probe.take_if(|probe| *probe == ticket);
@@ -260,7 +274,7 @@ impl<W> Queue<W> {
             "a call that was served is in flight until it is released"
         );
         if self.waiting.is_empty() {
-            self.brake.on_empty_queue(self.in_flight);
+            self.brake.on_empty_queue(self.in_flight, now);
         }
         if self.is_idle() && !self.is_overloaded() {
             self.estimates.clear();

@@ -146,8 +146,17 @@ pub(super) async fn run(
             peer.limits().on_large_failure();
         }
         // Long polls look the same while all of them time out, and on tonic's transport those hold nothing back.
-        if matches!(error, CallError::DeadlinePassed) && !is_grpc {
-            peer.limits().outgoing.permits.on_deadline_passed(tier, of_name.id, began);
+        let permits = &peer.limits().outgoing.permits;
+        if matches!(error, CallError::DeadlinePassed)
+            && !is_grpc
+            && permits.on_deadline_passed(tier, of_name.id, began)
+        {
+            log_decision!(
+                peer = %peer.address,
+                method = &*of_name.name,
+                state = permits.describe(tier, Some(of_name.id)),
+                "missed deadlines have applied or lifted the brake"
+            );
         }
         let status = peer.status();
         match error {

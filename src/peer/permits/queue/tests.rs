@@ -75,7 +75,7 @@ impl Bench {
     fn succeed(&mut self, ticket: u64) {
         let (wait, started) = self.in_flight.remove(&ticket).unwrap();
         self.queue.on_success(Some(ticket), wait.budget(), self.now - started, self.now);
-        self.queue.release(Some((ticket, wait)));
+        self.queue.release(Some((ticket, wait)), self.now);
     }
 
     fn cancel(&mut self, ticket: u64) {
@@ -84,7 +84,7 @@ impl Bench {
         if wait.deadline.is_some() {
             self.queue.on_miss(Miss::Cancelled, ticket, wait, self.now);
         }
-        self.queue.release(Some((ticket, wait)));
+        self.queue.release(Some((ticket, wait)), self.now);
     }
 
     /// For `duration`, `arriving` calls come in each 10 ms, and one is served.
@@ -157,7 +157,7 @@ fn if_no_call_seems_to_fit_one_goes_through_and_its_success_frees_the_others() {
 #[test]
 fn an_idle_queue_forgets_how_long_calls_took() {
     let mut bench = Bench::with_estimate(900);
-    bench.queue.release(None);
+    bench.queue.release(None, bench.now);
     assert_eq!(bench.queue.estimates.longest(), Duration::ZERO);
 }
 
@@ -269,7 +269,7 @@ fn missed_deadlines_apply_the_brake_unless_calls_succeed_meanwhile() {
         if succeeds {
             bench.queue.on_success(None, ms(1000), ms(10), bench.began + ms(10));
         }
-        (0..5).for_each(|_| bench.queue.on_deadline_passed(bench.began, 8));
+        (0..5).for_each(|_| bench.queue.on_deadline_passed(bench.began, 8, bench.now));
         bench.queue.is_braked()
     };
     assert!(is_braked(9, false) && !is_braked(9, true) && !is_braked(8, false));
@@ -281,7 +281,8 @@ fn abandoned_calls_apply_the_brake_if_calls_have_grown_as_slow_as_their_callers_
         let mut bench = Bench::with_estimate(10);
         bench.queue.in_flight = 9;
         (0..50).for_each(|_| bench.queue.on_success(None, ms(1000), ms(200), bench.now));
-        (0..5).for_each(|_| bench.queue.on_abandoned(ms(1000), ms(waited), 8));
+        let (sent, now) = (bench.now, bench.now + ms(waited));
+        (0..5).for_each(|_| bench.queue.on_abandoned(ms(1000), sent, 8, now));
         bench.queue.is_braked()
     };
     assert!(is_braked(200) && !is_braked(20) && !is_braked(900));
@@ -290,11 +291,34 @@ fn abandoned_calls_apply_the_brake_if_calls_have_grown_as_slow_as_their_callers_
 #[test]
 fn the_brake_ends_when_no_call_waits_and_less_than_half_of_its_limit_is_in_flight() {
     let mut queue = Queue::<u64> { in_flight: 5, ..Queue::default() };
-    queue.brake.apply(8);
-    queue.release(None);
+    let now = Instant::now();
+    queue.brake.apply(8, now);
+    queue.release(None, now);
     assert_eq!(queue.brake.limit(), Some(8));
-    queue.release(None);
+    queue.release(None, now);
     assert_eq!(queue.brake.limit(), None);
+}
+
+/// Runs bursts of 20 calls that all miss their deadline. Shows for each whether it was free or braked.
+fn failing_bursts(bursts: usize) -> String {
+    let (mut queue, mut now) = (Queue::<u64>::default(), Instant::now());
+    let burst = |_| {
+        let is_braked = queue.brake.limit().is_some();
+        queue.in_flight = if is_braked { 8 } else { 20 };
+        let began = now;
+        now += ms(1000);
+        while queue.in_flight > 0 {
+            queue.on_deadline_passed(began, 8, now);
+            queue.release(None, now);
+        }
+        if is_braked { 'b' } else { 'F' }
+    };
+    (0..bursts).map(burst).collect()
+}
+
+#[test]
+fn a_brake_without_a_success_is_lifted_after_ever_more_rounds() {
+    assert_eq!(failing_bursts(30), "FFbFbbFbbbbFbbbbbbbbFbbbbbbbbF");
 }
 
 #[derive(Debug, Clone)]
