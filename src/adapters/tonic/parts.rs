@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::Body as _;
+use tokio::task::coop::unconstrained;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
@@ -36,11 +37,12 @@ impl Parts {
     /// Takes what is ready of `body`, as long as it may be a single message.
     pub(super) async fn new(body: Body) -> Self {
         let mut parts = Self { body: Some(body), data: VecDeque::new(), end: None, failure: None };
-        poll_fn(|cx| {
+        let take_ready = poll_fn(|cx| {
             while parts.body.is_some() && parts.may_be_whole() && parts.poll_body(cx).is_ready() {}
             Poll::Ready(())
-        })
-        .await;
+        });
+        // Once the task's budget is used up, a body that is complete would look like a stream.
+        unconstrained(take_ready).await;
         parts
     }
 
