@@ -13,6 +13,10 @@ const CWNDS_AHEAD: u64 = 3;
 /// A stream with credit may have at least so many unread bytes.
 pub(super) const MIN_WINDOW: u64 = 256 * 1024;
 
+/// The most unspent credit in bytes, so that the peer's numbers cannot overflow the counters. A sender ignores any more and never
+/// settles it, so more is neither requested nor given.
+pub(super) const MAX_CREDIT: u64 = u32::MAX as u64;
+
 /// The counters are bytes since the connection began.
 #[derive(Debug, Default)]
 pub(super) struct Credit {
@@ -84,15 +88,14 @@ impl Credit {
         let target = self.target(cwnd);
         self.renew_at = self.spent + target / 4;
         self.reported = self.settled;
-        let wanted = self.spent + target + self.blocked.len() as u64 * MIN_WINDOW;
+        let wanted = self.spent + MAX_CREDIT.min(target + self.blocked.len() as u64 * MIN_WINDOW);
         Message::CreditRequest { settled: self.settled, wanted }
     }
 
     /// Returns the streams to wake.
     pub(super) fn on_response(&mut self, wanted: u64, limit: u64) -> BTreeSet<u64> {
         self.requests = self.requests.saturating_sub(1);
-        // The peer chooses the numbers, and the counters must not overflow.
-        self.limit = self.limit.max(limit.min(self.spent + u64::from(u32::MAX)));
+        self.limit = self.limit.max(limit.min(self.spent + MAX_CREDIT));
         self.is_scarce = limit < wanted;
         std::mem::take(&mut self.blocked)
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Weak;
 
+use super::credit::MAX_CREDIT;
 use super::receive::Inbound;
 use crate::node_state::memory::{Charge, PeerMemory};
 use crate::wire::flow::Message;
@@ -33,7 +34,7 @@ impl Grants {
     ) -> Option<Message> {
         let credit = self.credit.get_or_insert_with(|| memory.read_ahead.charge(0));
         credit.shrink_to(self.credit_limit.saturating_sub(settled));
-        credit.grow_towards(wanted.saturating_sub(settled));
+        credit.grow_towards(wanted.saturating_sub(settled).min(MAX_CREDIT));
         self.credit_limit = settled + credit.bytes();
         (wanted > 0).then_some(Message::Credit { wanted, limit: self.credit_limit })
     }
