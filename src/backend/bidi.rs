@@ -87,8 +87,15 @@ pub(crate) trait StreamMonitor: Send + Sync {
     /// Waits for the peer's verdict. Call this after [`SendHalf::poll_done`], and keep the sending half meanwhile.
     fn verdict(self: Arc<Self>) -> Waiting<Result<(), BidiError>>;
 
-    /// Waits until nothing more can be sent, and nothing more will arrive.
+    /// Waits until nothing more can be sent, and nothing more will arrive. The halves then hold nothing of the connection,
+    /// whether or not anybody has polled them.
     fn ends(self: Arc<Self>) -> Waiting<Ends>;
+
+    /// Waits until nothing more can be sent. If the peer does not announce its stop, that may last until the stream [ends](Self::ends).
+    fn sending_ended(self: Arc<Self>) -> Waiting<()>;
+
+    /// The stream's owner has ended. The bytes that are unread stay readable, and are charged from now on.
+    fn release(&self) {}
 
     /// Lets the last bytes of a node that shuts down go ahead of a slow reader, as far as the peer has memory for them.
     fn lift_window(&self);

@@ -237,7 +237,6 @@ impl CallError {
             Abort::ShuttingDown => Self::ShuttingDown,
             Abort::Interrupted => Self::ConnectionLost(AssociationError::Goodbye),
             Abort::DeadlinePassed => Self::DeadlinePassed,
-            Abort::Unsupported => Self::Unsupported,
             Abort::Refused(text) => Self::Refused(text),
             Abort::Undecodable(text) => Self::QuestionRefused(text),
             Abort::Failed(text) => Self::Failed(text),

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::messaging::gossip::GossipHandlers;
 use crate::messaging::rpc::call::handler::CallHandler;
-use crate::messaging::rpc::feed::legacy::parked::Parked;
+use crate::messaging::rpc::compat::client::Clients;
+use crate::messaging::rpc::compat::parked::Parked;
 use crate::messaging::rpc::feed::pushed::Awaited;
 use crate::messaging::rpc::feed::server::FeedHandler;
 use crate::messaging::rpc::stream::handler::StreamHandler;
@@ -29,6 +30,7 @@ pub(crate) struct Handlers {
     pub(crate) typed_streams: Table<TypedStreamHandler>,
     pub(crate) feeds: Arc<Table<FeedHandler>>,
     pub(crate) grpc: GrpcHandlers,
+    pub(crate) compat: Arc<Clients>,
 }
 
 /// Each gRPC service is in both tables, under its name. An RPC is a call if its request is complete at once, and a stream otherwise.
@@ -52,7 +54,7 @@ pub struct Served {
 impl Handlers {
     pub(crate) fn new() -> Arc<Self> {
         let pipeline = Arc::<Pipeline>::default();
-        let (gossip, calls, streams, typed_streams, feeds, grpc) = Default::default();
+        let (gossip, calls, streams, typed_streams, feeds, grpc, compat) = Default::default();
         let tells = Routes::new(&pipeline);
         Arc::new_cyclic(|handlers: &Weak<Self>| {
             let handlers = handlers.clone();
@@ -65,7 +67,18 @@ impl Handlers {
                 },
             );
             let list = Arc::new(Entry::new(RequestKind::Call, Some(LIST), handler));
-            Self { pipeline, tells, gossip, calls, list, streams, typed_streams, feeds, grpc }
+            Self {
+                pipeline,
+                tells,
+                gossip,
+                calls,
+                list,
+                streams,
+                typed_streams,
+                feeds,
+                grpc,
+                compat,
+            }
         })
     }
 

@@ -1,6 +1,5 @@
 //! A peer's present connection with its backend erased, for statistics, calls and byte streams.
 
-use std::any::Any;
 use std::sync::{Arc, Once};
 
 use tokio::sync::watch;
@@ -51,7 +50,7 @@ pub(crate) trait DynCallerLink: Send + Sync {
     fn open_call(&self) -> BoxFuture<'_, Result<CallStream, AssociationError>>;
 
     /// Opens a byte stream, within the peer's limits.
-    fn open_stream(&self, tier: Tier) -> BoxFuture<'_, Result<RawStream, AssociationError>>;
+    fn open_stream(&self, tier: Tier) -> BoxFuture<'_, Result<Opened, AssociationError>>;
 }
 
 pub(crate) type CallStream = (Box<dyn SendHalf>, Box<dyn ReceiveHalf>);
@@ -79,13 +78,12 @@ pub(crate) struct RawStream {
     pub(crate) send: Box<dyn SendHalf>,
     pub(crate) receive: Box<dyn ReceiveHalf>,
     pub(crate) monitor: Arc<dyn StreamMonitor>,
-    pub(crate) guard: Guard,
     /// Those of the process at its other end.
     pub(crate) extensions: Extensions,
 }
 
-/// Permits and the like, which a stream holds until both directions have ended and the transport has sent everything.
-pub(crate) type Guard = Arc<dyn Any + Send + Sync>;
+/// A byte stream that this node has opened, and what its owner holds of the link.
+type Opened = (RawStream, (Option<Permit>, watch::Receiver<()>));
 
 /// The active link, and what the peer's hello says about it.
 pub(crate) struct CallerLink<L: BackendLink> {
@@ -203,18 +201,18 @@ impl<L: BackendLink> DynCallerLink for CallerLink<L> {
         })
     }
 
-    fn open_stream(&self, tier: Tier) -> BoxFuture<'_, Result<RawStream, AssociationError>> {
+    fn open_stream(&self, tier: Tier) -> BoxFuture<'_, Result<Opened, AssociationError>> {
         Box::pin(async move {
             let permit = admit(self, self.streams.as_ref(), tier).await?;
             let (mut out, arriving) = self.link.open_bidi().await?;
             out.set_traffic(Traffic::ByteStream);
-            Ok(RawStream {
+            let raw = RawStream {
                 monitor: self.link.monitor(&out, &arriving),
                 send: Box::new(out),
                 receive: Box::new(arriving),
-                guard: Arc::new((permit, self.user.clone())),
                 extensions: self.extensions,
-            })
+            };
+            Ok((raw, (permit, self.user.clone())))
         })
     }
 }

@@ -2,8 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
-use std::task::{Context, Waker};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +11,6 @@ use tokio::time::{Instant, timeout};
 
 use super::backlog::Backlog;
 use super::watchdog::Watchdog;
-use crate::backend::StreamMonitor;
 use crate::config::{Config, MAX_IN_FLIGHT};
 use crate::node_state::NodeState;
 use crate::node_state::memory::{Charge, Holder, PeerMemory};
@@ -20,7 +18,6 @@ use crate::peer::inbound::{Grant, LargeFrames};
 use crate::peer::permits::{NameId, Permit, Pool, Sizes};
 use crate::peer::transfers::Transfer;
 use crate::telemetry::stats::CallStats;
-use crate::util::lists::push_pruning;
 use crate::util::sync::Mutex;
 use crate::wire::MAX_FRAME;
 use crate::wire::bidi::Tier;
@@ -37,7 +34,7 @@ const EXPECT_CONTINUE_FOR: Duration = Duration::from_secs(10);
 /// Each name may always have so many bytes of large messages in flight, or one longer message.
 const BYTES_PER_NAME: usize = 1 << 20;
 
-/// How many handlers may run on after the peer has left their streams. They hold no buffers of the library.
+/// How many handlers may run on after the peer has left their streams, in addition to as many as may run at a time.
 const DETACHED: u32 = 1024;
 
 /// How many byte streams a peer may open beyond those that handlers have.
@@ -87,20 +84,15 @@ pub(crate) struct StreamLimits {
     pub(crate) opened: Pool,
     /// For the handlers of streams that the peer opens.
     pub(crate) accepted: Pool,
-    /// Each stream that waits for `accepted` holds a receiver.
-    pub(crate) queue: watch::Sender<()>,
-    /// Notified when a stream joins the queue.
-    pub(crate) contended: Notify,
     /// For handlers whose connection has ended.
     pub(crate) disconnected: Pool,
     /// For handlers whose stream the peer has left.
     pub(crate) detached: Pool,
     /// Cancels the oldest of those.
     pub(crate) evict: Notify,
-    /// Each handler holds a receiver until it ends, or the peer is known to have reset its stream. So does each parked gRPC
-    /// response.
+    /// What a shutdown waits for holds a receiver: a stream that is open, the handler of one that has arrived whole, and a
+    /// parked gRPC response.
     pub(crate) unfinished: watch::Sender<()>,
-    outgoing: Mutex<Vec<Weak<dyn StreamMonitor>>>,
 }
 
 /// The calls of one name, in one direction.
@@ -193,13 +185,10 @@ impl Limits {
         let streams = StreamLimits {
             opened: Pool::new(stream_permits(config.max_streams)),
             accepted: Pool::new(Sizes::default()),
-            queue: watch::Sender::default(),
-            contended: Notify::new(),
             disconnected: Pool::new(Sizes::default()),
-            detached: Pool::new(Sizes::exactly(DETACHED)),
+            detached: Pool::new(Sizes::default()),
             evict: Notify::new(),
             unfinished: watch::Sender::default(),
-            outgoing: Mutex::default(),
         };
         Self {
             large_failed: Mutex::default(),
@@ -241,7 +230,8 @@ impl Limits {
     pub(crate) fn interrupted(&self) -> (u64, u64) {
         *self.interrupted.get_or_init(|| {
             let outgoing = self.backlog.interrupted(self.outgoing.permits.in_use());
-            (outgoing + self.incoming.permits.in_use(), self.streams.unfinished())
+            let streams = self.streams.unfinished.receiver_count() as u64;
+            (outgoing + self.incoming.permits.in_use(), streams)
         })
     }
 
@@ -261,17 +251,17 @@ impl Limits {
 
     /// Waits until no call or stream is in flight, and all their handlers have ended.
     pub(crate) async fn settled(&self) {
-        let StreamLimits { accepted, disconnected, detached, .. } = &self.streams;
+        let StreamLimits { accepted, disconnected, detached, unfinished, .. } = &self.streams;
         let pools =
             [&self.outgoing.permits, &self.incoming.permits, accepted, disconnected, detached];
         loop {
             for pool in pools {
                 pool.idle().await;
             }
-            self.streams.finished().await;
+            unfinished.closed().await;
             let _ = timeout(CONTINUE_WITHIN, self.continuing.closed()).await;
             // What has ended may have begun something else.
-            if pools.iter().all(|pool| pool.in_use() == 0) && self.streams.unfinished() == 0 {
+            if pools.iter().all(|pool| pool.in_use() == 0) && unfinished.is_closed() {
                 return;
             }
         }
@@ -351,32 +341,7 @@ impl StreamLimits {
         // Twice as many, because a handler may go on when its stream has ended for the peer.
         self.accepted.resize(stream_permits(2 * limit));
         self.disconnected.resize(Sizes::exactly(2 * limit));
-    }
-
-    /// Counts a stream that this node has opened as unfinished, until it has ended.
-    pub(crate) fn track(&self, stream: &Arc<dyn StreamMonitor>) {
-        let mut outgoing = self.outgoing.lock();
-        push_pruning(&mut outgoing, Arc::downgrade(stream), |stream| stream.strong_count() > 0);
-    }
-
-    /// Waits for the streams that are [unfinished](Self::unfinished) now.
-    async fn finished(&self) {
-        let outgoing = self.outgoing.lock().clone();
-        for stream in outgoing {
-            if let Some(stream) = stream.upgrade() {
-                stream.ends().await;
-            }
-        }
-        self.unfinished.closed().await;
-    }
-
-    /// How many streams the end of the node would interrupt now.
-    fn unfinished(&self) -> u64 {
-        let cx = &mut Context::from_waker(Waker::noop());
-        let outgoing = self.outgoing.lock();
-        let ends = outgoing.iter().filter_map(|stream| Some(stream.upgrade()?.ends()));
-        let open = ends.map(|mut ends| usize::from(ends.as_mut().poll(cx).is_pending()));
-        (open.sum::<usize>() + self.unfinished.receiver_count()) as u64
+        self.detached.resize(Sizes::exactly(DETACHED + 2 * limit));
     }
 }
 

@@ -268,8 +268,8 @@ impl ClusterTransport {
     /// with its stream.
     ///
     /// The node cancels the handler when the node has ended. It also cancels handlers, and logs a warning, if too many of them
-    /// outlive their streams. For each peer, it tolerates 1024 handlers whose stream the peer has dropped or reset, and twice
-    /// [`max_streams`](crate::ConfigBuilder::max_streams) handlers whose stream was truncated by a disconnect.
+    /// outlive their streams. For each peer, it tolerates twice [`max_streams`](crate::ConfigBuilder::max_streams) handlers
+    /// whose stream was truncated by a disconnect, and 1024 more than that whose stream the peer has dropped or reset.
     ///
     /// You can set the handler at any time. It must not block a worker thread of the runtime. It should not capture a
     /// [`ClusterTransport`] either, because that would keep the node alive.

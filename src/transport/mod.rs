@@ -33,7 +33,6 @@ use crate::connection::accept::discovery::Discovery;
 use crate::connection::registry::Registry;
 use crate::error::{FlushError, HandlerExists, HandlerId, PeerError, SendError};
 use crate::messaging::handlers::Handlers;
-use crate::messaging::rpc::feed::legacy::client::Clients;
 use crate::messaging::tell::dead_letters::DeadLetter;
 use crate::node_state::NodeState;
 use crate::payload::context::CallContext;
@@ -86,9 +85,6 @@ struct Inner {
     handlers: Arc<Handlers>,
     /// Started with the first typed handler, or message to the node itself.
     loopback: OnceLock<Option<loopback::Loopback>>,
-    feed_clients: Arc<Clients>,
-    #[cfg(feature = "tonic")]
-    grpc_clients: Clients,
     own_runtime: OwnRuntime,
 }
 
@@ -120,15 +116,6 @@ impl ClusterTransport {
 
     pub(crate) fn handlers(&self) -> &Handlers {
         &self.0.handlers
-    }
-
-    pub(crate) fn feed_clients(&self) -> &Arc<Clients> {
-        &self.0.feed_clients
-    }
-
-    #[cfg(feature = "tonic")]
-    pub(crate) fn grpc_clients(&self) -> &Clients {
-        &self.0.grpc_clients
     }
 
     /// The address that other nodes dial.

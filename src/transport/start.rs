@@ -178,9 +178,6 @@ impl ClusterTransport {
                 aliases: Default::default(),
                 handlers,
                 loopback: OnceLock::new(),
-                feed_clients: Default::default(),
-                #[cfg(feature = "tonic")]
-                grpc_clients: crate::messaging::rpc::feed::legacy::client::Clients::of_grpc(),
                 own_runtime: own,
             }),
             MadeIn::default(),

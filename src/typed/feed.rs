@@ -15,8 +15,8 @@ use super::frames;
 use super::opening::Shape;
 use super::{ItemReceiver, MethodError, Opening, declaration};
 use crate::error::{CallError, HandlerExists};
-use crate::messaging::rpc::feed::outlet::Handling;
-use crate::messaging::rpc::feed::outlet::Out;
+use crate::messaging::rpc::feed::outlet::{Handling, Out};
+use crate::messaging::rpc::feed::server::FeedHandler;
 use crate::payload::cbor;
 use crate::peer::Peer;
 use crate::peer::pipeline::nesting;
@@ -277,7 +277,8 @@ impl<Q, T, E> Feed<Q, T, E> {
                 })
             })
         };
-        node.handlers().feeds.set(RequestKind::Feed, self.name, Box::new(handle))
+        let handler = FeedHandler { is_finite: finite, handle: Box::new(handle) };
+        node.handlers().feeds.set(RequestKind::Feed, self.name, handler)
     }
 }
 

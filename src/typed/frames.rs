@@ -6,7 +6,7 @@ use serde::Serialize;
 use crate::error::CallError;
 use crate::payload::cbor::{self, Arrays};
 use crate::wire::codec::put_bytes;
-use crate::wire::items::{HEADER, Header, Kind};
+use crate::wire::items::{Frame, HEADER, Header, Kind};
 use crate::wire::{FrameError, MAX_FRAME};
 
 /// A whole frame of a typed stream.
@@ -19,7 +19,7 @@ pub(crate) fn encode_value(kind: Kind, value: &impl Serialize) -> Result<Bytes, 
     Ok(frame.freeze())
 }
 
-/// The body of [`Kind::Subscribe`].
+/// The first frame of a subscription.
 pub(super) fn request(feed: &str, request: &impl Serialize) -> Result<Bytes, FrameError> {
     let mut body = BytesMut::new();
     put_bytes(&mut body, feed.as_bytes());
@@ -27,6 +27,6 @@ pub(super) fn request(feed: &str, request: &impl Serialize) -> Result<Bytes, Fra
     cbor::encode_with(Arrays::Plain, request, &mut body)?;
     match body.len() {
         len if len > MAX_FRAME => Err(FrameError::TooLarge { len, max: MAX_FRAME }),
-        _ => Ok(body.freeze()),
+        _ => Ok(Frame::encode(Kind::Subscribe, &body)),
     }
 }

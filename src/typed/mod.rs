@@ -31,6 +31,8 @@ pub use receiver::ItemReceiver;
 pub use service::MethodClient;
 pub use stream::{Duplex, ItemSender, Upload, Uploading};
 pub use topic::{GossipTopic, Topic};
+#[cfg(feature = "tonic")]
+pub(crate) use {opening::accepted, receiver::Ending, watch::Watch};
 
 /// Gives a declaration its constructor and its traits, without bounds on its types.
 macro_rules! declaration {

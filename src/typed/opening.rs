@@ -12,14 +12,15 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 
 use super::MethodError;
-use super::receiver::{Ending, Errors, Inflow, Source};
+use super::receiver::{Ending, Errors, Inflow};
 use super::stream::Outflow;
 use super::watch::Watch;
 use crate::error::{CallError, Limit};
 use crate::messaging::rpc::call::{Attempts, FailFast};
-use crate::messaging::rpc::feed::client;
-use crate::messaging::rpc::typed_stream;
+use crate::messaging::rpc::feed;
+use crate::messaging::rpc::typed_stream::frames::FrameReader;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
+use crate::messaging::rpc::typed_stream::{self, Request};
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
@@ -31,7 +32,7 @@ use crate::util::sync::Mutex;
 use crate::util::tasks::{BoxFuture, after, poll_budget, use_budget};
 use crate::wire::address::Address;
 use crate::wire::bidi::Tier;
-use crate::wire::items::Kind;
+use crate::wire::items::{Frame, Kind};
 
 /// The future that opens a subscription to a [`Feed`](crate::Feed), an [`Upload`](crate::Upload) or a [`Duplex`](crate::Duplex)
 /// stream.
@@ -68,7 +69,7 @@ struct Plan {
     shape: Shape,
     node: WeakTransport,
     to: Address,
-    /// For a feed the body of the first frame, and for a stream the whole frame.
+    /// The first frame.
     request: Result<Bytes, CallError>,
     within: Option<Duration>,
     /// By when the handler must accept, if a group says that.
@@ -223,56 +224,46 @@ impl Plan {
         tier: Tier,
         by: Instant,
     ) -> Result<Opened, Ending> {
-        let request = self.request.clone()?;
+        let frame = self.request.clone()?;
         // The peer whose absence fails the request: until that is sent, and afterwards.
         let unsent = (self.fail_fast != FailFast::Never).then_some(peer);
         let failing_fast = (self.fail_fast == FailFast::Always).then_some(peer);
         if let Some(reason) = unsent.and_then(|peer| peer.0.why_unreachable()) {
             return Err(CallError::Unreachable { reason, sent: false }.into());
         }
-        let (deadline, send_by) = (context.deadline(), by.min(after(DEFAULT_TIMEOUT)));
-        let (first, source, writer) = match self.shape {
-            Shape::Feed { finite } => {
-                let node = self.node.upgrade().ok_or(CallError::ShuttingDown)?;
-                let request = client::Request {
-                    peer: peer.clone(),
-                    body: request,
-                    context,
-                    is_finite: finite,
-                    send_by,
-                };
-                let mut items = request.subscribe(node.feed_clients())?;
-                drop(node);
-                let mut first =
-                    Watch::opening(send_by, unsent, false).run(poll_fn(|cx| items.poll(cx))).await;
-                if first.is_err() && items.is_sent() {
-                    first = Watch::opening(by, failing_fast, false)
-                        .run(poll_fn(|cx| items.poll(cx)))
-                        .await;
-                }
-                let first = first.map_err(|error| items.explain(error)).and_then(|first| first);
-                let first = first.map_err(|error| Ending::at(items.limit(), error))?;
-                (first, Source::Feed(items), FrameWriter::new(None, &peer.0))
-            }
-            Shape::Stream => {
-                let opening = typed_stream::open(peer, self.name, context, tier, send_by);
-                let ((mut reader, writer), _) = Watch::new(None, unsent, false)
-                    .run(opening)
-                    .await?
-                    .map_err(|error| Ending::at(Limit::MaxStreams, error))?;
-                // If this fails, the reader learns why.
-                let _ = writer.send(request).await;
-                let first =
-                    Watch::opening(by, failing_fast, true).run(poll_fn(|cx| reader.poll(cx))).await;
-                let first = first?.map_err(|error| Ending::at(reader.limit, error));
-                (first?.ok_or(CallError::Cancelled)?, Source::Stream(reader), writer)
-            }
+        let deadline = context.deadline();
+        let (name, tier) = match self.shape {
+            Shape::Feed { .. } => (feed::STREAM.into(), Tier::Spare),
+            Shape::Stream => (typed_stream::stream_name(self.name), tier),
         };
-        if first.kind != Kind::Accepted {
-            return Err(first.into());
-        }
+        let send_by = by.min(after(DEFAULT_TIMEOUT));
+        let request = Request { peer: peer.clone(), name, frame, context, tier, send_by };
+        let sending = async {
+            let Shape::Feed { finite } = self.shape else { return request.send().await };
+            let compat = self.node.upgrade().map(|node| Arc::clone(&node.handlers().compat));
+            let reader =
+                feed::client::subscribe(request, finite, compat.ok_or(CallError::ShuttingDown)?);
+            Ok((reader.await?, FrameWriter::new(None, &peer.0)))
+        };
+        let sending = async { Watch::new(None, unsent, false).run(sending).await? };
+        let (reader, writer) = accepted(sending, Watch::acceptance(Some(by), failing_fast)).await?;
         let watch = || Watch::new(deadline, failing_fast, true);
-        let inflow = Inflow::new(source, watch(), &writer.node);
+        let inflow = Inflow::new(reader, watch(), &writer.node);
         Ok(Opened { inflow, outflow: Outflow::new(writer, watch()) })
+    }
+}
+
+/// Waits until `sending` has sent a [`Request`], and then under `watch` until the handler has accepted that.
+pub(crate) async fn accepted<W>(
+    sending: impl Future<Output = Result<(FrameReader, W), CallError>>,
+    mut watch: Watch,
+) -> Result<(FrameReader, W), Ending> {
+    let (mut reader, writer) =
+        sending.await.map_err(|error| Ending::at(Limit::MaxStreams, error))?;
+    let first = watch.run(poll_fn(|cx| reader.poll(cx))).await?;
+    match first.map_err(|error| Ending::at(reader.limit(), error))? {
+        Some(Frame { kind: Kind::Accepted, .. }) => Ok((reader, writer)),
+        Some(refusal) => Err(refusal.into()),
+        None => Err(CallError::Cancelled.into()),
     }
 }

@@ -16,7 +16,6 @@ use super::MethodError;
 use super::group::OpenStream;
 use super::watch::Watch;
 use crate::error::{CallError, Limit};
-use crate::messaging::rpc::feed::client;
 use crate::messaging::rpc::typed_stream::frames::FrameReader;
 use crate::node_state::NodeState;
 use crate::payload::cbor;
@@ -31,7 +30,7 @@ const BULK_SPEEDUP: usize = 8;
 
 /// Why no further item comes.
 #[derive(Clone)]
-pub(super) enum Ending {
+pub(crate) enum Ending {
     /// Holds the encoded error.
     Application(Bytes),
     Call(CallError),
@@ -106,27 +105,9 @@ impl<E> Errors<E> {
     }
 }
 
-pub(super) enum Source {
-    Feed(client::Items),
-    Stream(FrameReader),
-}
-
-impl Source {
-    /// `None` after the last item.
-    #[inline]
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Frame>, CallError>> {
-        match self {
-            Self::Feed(items) => {
-                items.poll(cx).map_ok(|frame| (frame.kind != Kind::End).then_some(frame))
-            }
-            Self::Stream(frames) => frames.poll(cx),
-        }
-    }
-}
-
 /// Encoded items. After their end it holds nothing of the connection.
 pub(super) struct Inflow {
-    open: Option<(Source, Watch)>,
+    open: Option<(FrameReader, Watch)>,
     pub(super) measured: Measured,
     /// Lets a group count the stream as its member's load, and learn how it ends.
     pub(super) load: Option<OpenStream>,
@@ -134,23 +115,21 @@ pub(super) struct Inflow {
 }
 
 impl Inflow {
-    pub(super) fn new(source: Source, watch: Watch, node: &Arc<NodeState>) -> Self {
+    pub(super) fn new(reader: FrameReader, watch: Watch, node: &Arc<NodeState>) -> Self {
         let (measured, node) = (Measured::default(), Arc::clone(node));
-        Self { open: Some((source, watch)), measured, load: None, node }
+        Self { open: Some((reader, watch)), measured, load: None, node }
     }
 
     /// The next item, if it is [borrowed](crate::wire::items::Run::inner_item) and needs no [`poll`](Self::poll).
     #[inline]
     fn buffered_item(&mut self) -> Option<&[u8]> {
-        match self.open.as_mut().filter(|(_, watch)| !watch.is_expired())? {
-            (Source::Feed(items), _) => items.buffered_item(),
-            (Source::Stream(frames), _) => frames.run.inner_item(),
-        }
+        let (reader, _) = self.open.as_mut().filter(|(_, watch)| !watch.is_expired())?;
+        reader.run.inner_item()
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Ending>> {
-        let Some((source, watch)) = &mut self.open else { return Poll::Ready(Ok(None)) };
-        let end = match ready!(watch.poll(cx, |cx| source.poll(cx))) {
+        let Some((reader, watch)) = &mut self.open else { return Poll::Ready(Ok(None)) };
+        let end = match ready!(watch.poll(cx, |cx| reader.poll(cx))) {
             Ok(Ok(Some(Frame { kind: Kind::Item, body, .. }))) => {
                 self.load.iter_mut().for_each(OpenStream::on_item);
                 return Poll::Ready(Ok(Some(body)));

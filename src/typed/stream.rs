@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::ItemReceiver;
-use super::receiver::{Errors, Inflow, Source};
+use super::receiver::{Errors, Inflow};
 use super::watch::Watch;
 use crate::error::{CallError, HandlerExists};
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
@@ -56,7 +56,7 @@ where
                 let decoded = cbor::decode(&request).map_err(CallError::QuestionRefused)?;
                 drop(request);
                 writer.send(Frame::encode(Kind::Accepted, &[])).await?;
-                let inflow = Inflow::new(Source::Stream(reader), Watch::default(), &writer.node);
+                let inflow = Inflow::new(reader, Watch::default(), &writer.node);
                 let errors = Errors::new(name, Some(Arc::clone(writer.node.public())), &from);
                 let items = ItemReceiver::new(inflow, errors);
                 handler(from, decoded, items, Outflow::new(writer, Watch::default())).await

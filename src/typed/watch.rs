@@ -13,7 +13,7 @@ use crate::util::sync::Mutex;
 use crate::util::tasks::{BoxFuture, has_passed, until};
 
 #[derive(Default)]
-pub(super) struct Watch {
+pub(crate) struct Watch {
     deadline: Option<Instant>,
     /// The token has the connection probed while it is quiet.
     failing_fast: Option<(Peer, Arc<()>)>,
@@ -35,9 +35,9 @@ impl Watch {
         Self { deadline, failing_fast: failing_fast.map(watched), on_link, ..Self::default() }
     }
 
-    /// For the opening of a stream, which may have succeeded long before its owner polls it.
-    pub(super) fn opening(by: Instant, failing_fast: Option<&Peer>, on_link: bool) -> Self {
-        Self { ready_wins: true, ..Self::new(Some(by), failing_fast, on_link) }
+    /// For the acceptance of a stream, which may have come long before its owner polls it.
+    pub(crate) fn acceptance(by: Option<Instant>, failing_fast: Option<&Peer>) -> Self {
+        Self { ready_wins: true, ..Self::new(by, failing_fast, true) }
     }
 
     #[inline]

@@ -53,15 +53,13 @@ pub(crate) enum Abort {
     /// The server is shutting down, and has ended a running handler.
     Interrupted,
     DeadlinePassed,
-    /// The server would lose the request's context. The subscriber makes this frame up itself.
-    Unsupported,
     Refused(String),
     Undecodable(String),
     Failed(String),
 }
 
 impl Abort {
-    /// The kind and the body of its frame. `Interrupted` and `Unsupported` arise only with older peers, so they need no number.
+    /// The kind and the body of its frame. `Interrupted` arises only with older peers, so it needs no number.
     pub(crate) fn encode(&self, codes: Codes) -> (Kind, &str) {
         const SHUTTING_DOWN: &str = "the node is shutting down";
         let (kind, text) = match self {
@@ -71,7 +69,6 @@ impl Abort {
             Self::ShuttingDown => (Kind::NoHandler, SHUTTING_DOWN),
             Self::Interrupted => (Kind::Failed, SHUTTING_DOWN),
             Self::DeadlinePassed => (Kind::Failed, "the deadline has passed"),
-            Self::Unsupported => (Kind::NoHandler, "the peer takes no context"),
             Self::Refused(text) => (Kind::Refused, text.as_str()),
             Self::Undecodable(text) => (Kind::Undecodable, text.as_str()),
             Self::Failed(text) => (Kind::Failed, text.as_str()),
@@ -87,9 +84,7 @@ impl Abort {
 
     pub(crate) fn parse(frame: &Frame) -> Self {
         let text = String::from_utf8_lossy(&frame.body);
-        let with_sentence =
-            [Self::ShuttingDown, Self::Interrupted, Self::DeadlinePassed, Self::Unsupported];
-        for abort in with_sentence {
+        for abort in [Self::ShuttingDown, Self::Interrupted, Self::DeadlinePassed] {
             if abort.encode(Codes::Sentences) == (frame.kind, &*text) {
                 return abort;
             }
@@ -179,6 +174,16 @@ fn headers(mut bytes: &[u8]) -> impl Iterator<Item = Header> {
     })
 }
 
+/// Sets the id of the whole frames with which `bytes` begin, and returns their length.
+pub(crate) fn assign_id(bytes: &mut [u8], id: u64) -> usize {
+    let mut at = 0;
+    loop {
+        let Some(header) = headers(&bytes[at..]).next() else { return at };
+        bytes[at..][..HEADER].copy_from_slice(&Header { id, ..header }.encode());
+        at += HEADER + header.len;
+    }
+}
+
 /// Whole frames of one subscription, in memory of their own. So an unread subscription pins no items of others.
 #[derive(Default)]
 pub(crate) struct Run {
@@ -192,7 +197,7 @@ pub(crate) struct Run {
 
 impl From<Frame> for Run {
     fn from(frame: Frame) -> Self {
-        Self { id: frame.id, sliced: Some(Box::new(frame)), ..Self::default() }
+        Self { sliced: Some(Box::new(frame)), ..Self::default() }
     }
 }
 
@@ -251,13 +256,9 @@ impl Run {
         Ok(Self { id, frames: frame.into(), ..Self::default() })
     }
 
-    /// One frame that this node makes up itself.
-    pub(crate) fn of(abort: &Abort) -> Self {
-        Self { frames: abort.to_frame(Codes::Sentences), ..Self::default() }
-    }
-
+    /// Leaves out the frame of a zero-copy read.
     pub(crate) fn headers(&self) -> impl Iterator<Item = Header> {
-        headers(&self.frames[self.at..]).chain(self.sliced.as_deref().map(Frame::header))
+        headers(&self.frames[self.at..])
     }
 
     /// Takes the next frame if it is an item, and not the last frame. Borrowing it costs much less than a [`Frame`].
@@ -302,14 +303,9 @@ impl Frame {
         [&Header { kind, id: 0, len: body.len() }.encode()[..], body].concat().into()
     }
 
-    #[inline]
-    pub(crate) fn header(&self) -> Header {
-        let len = self.body.len() + self.more.iter().map(Bytes::len).sum::<usize>();
-        Header { kind: self.kind, id: self.id, len }
-    }
-
     pub(crate) async fn write(&self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
-        to.write_all(&self.header().encode()).await?;
+        let header = Header { kind: self.kind, id: self.id, len: self.body.len() };
+        to.write_all(&header.encode()).await?;
         to.write_all(&self.body).await
     }
 }
@@ -329,12 +325,12 @@ mod tests {
             (Abort::ShuttingDown, 7, "the node is shutting down"),
             (Abort::Interrupted, 9, "the node is shutting down"),
             (Abort::DeadlinePassed, 9, "the deadline has passed"),
-            (Abort::Unsupported, 7, "the peer takes no context"),
             (Abort::Undecodable("why".into()), 8, "why"),
             (Abort::Failed("why".into()), 9, "why"),
             (Abort::Refused("the deadline has passed".into()), 11, "the deadline has passed"),
         ] {
-            let frame = Run::of(&abort).next().unwrap();
+            let frames = abort.to_frame(Codes::Sentences);
+            let frame = Run { frames, ..Run::default() }.next().unwrap();
             assert_eq!((frame.kind as u8, &frame.body[..]), (kind, body.as_bytes()));
             assert_eq!(Abort::parse(&frame), abort);
         }

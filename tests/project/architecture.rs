@@ -119,7 +119,9 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
         "messaging/tell/read.rs",
         "util/tasks.rs",
         "transport",
+        "messaging/rpc/stream.rs",
         "messaging/rpc/feed/",
+        "messaging/rpc/compat/",
         "messaging/rpc/typed_stream/frames.rs",
         "messaging/rpc/typed_stream/writer.rs",
     ];

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::fmt;
-use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
@@ -19,7 +18,7 @@ use tower_service::Service;
 use super::claim::{Calling, new_token};
 use super::codes::CodeCounter;
 use super::parts::Parts;
-use super::response::{Opened, Receiver, Responded, Sending};
+use super::response::{Receiver, Responded, Sending, Stream};
 use super::{Endpoint, UNLIMITED, caused_by, code_for, encode_headers, status_for};
 use crate::error::{CallError, Limit};
 use crate::messaging::rpc::call::{Attempts, FailFast};
@@ -33,13 +32,13 @@ use crate::peer::pipeline::stats::Side;
 use crate::peer::pipeline::table::RequestKind;
 use crate::peer::pipeline::{Outgoing, nesting};
 use crate::transport::{ClusterTransport, WeakTransport};
-use crate::typed::MethodError;
 use crate::typed::frames::encode_value;
 use crate::typed::group::{Group, OpenStream};
+use crate::typed::{Ending, MethodError, Watch, accepted};
 use crate::util::sync::Mutex;
 use crate::util::tasks::{BoxFuture, after, until};
 use crate::wire::address::Address;
-use crate::wire::items::{Abort, Kind};
+use crate::wire::items::Kind;
 
 /// Takes the place of `tonic::transport::Channel` in a generated client, as in `GreeterClient::new(channel)`.
 ///
@@ -181,8 +180,8 @@ impl Target {
             match self.send(rpc, None, call).await {
                 Ok(responded) => Receiver::of_call(responded),
                 Err(MethodError::Application(responded)) => Receiver::of_call(*responded),
-                Err(error) => Err(rpc.status(error)),
-            }?
+                Err(error) => return Err(rpc.status(error)),
+            }
         } else {
             let request = encode_value(Kind::Subscribe, &first(Bytes::new()));
             let request = request.map_err(status_for)?;
@@ -190,7 +189,7 @@ impl Target {
             let open = |node: &_, to: &_, of_group| {
                 rpc.open(node, to, of_group, request.clone(), Arc::clone(&parts))
             };
-            let track: fn(&mut Opened, OpenStream) = |opened, load| opened.load = Some(load);
+            let track: fn(&mut Stream, OpenStream) = |opened, load| opened.load = Some(load);
             let opened = Box::pin(self.send(rpc, Some(track), open)).await;
             Receiver::of_stream(opened.map_err(|error| rpc.status(error))?)
         };
@@ -284,7 +283,7 @@ impl Rpc {
         let call = of_group
             .into_iter()
             .fold(call.grpc().with_context(&context), |call, attempts| call.of_group(attempts));
-        let mut calling = Calling::new(call, node.clone(), token);
+        let mut calling = Calling::new(call, node, token);
         let (path, deadline) = (Arc::clone(&self.path), context.deadline());
         Box::pin(async move {
             let result = tokio::select! {
@@ -316,13 +315,20 @@ impl Rpc {
         of_group: Option<Attempts>,
         request: Bytes,
         parts: Arc<Mutex<Option<Parts>>>,
-    ) -> BoxFuture<'static, Result<Opened, Failed>> {
+    ) -> BoxFuture<'static, Result<Stream, Failed>> {
         let (begun, Self { path, .. }) = (self.begin(node, to), self.clone());
         Box::pin(async move {
             let (peer, context) = begun?;
-            let (deadline, mut limit) = (context.deadline(), Limit::MaxStreams);
+            let (deadline, mut limit) = (context.deadline(), Limit::PeerStreams);
             let open = async |context, tier| {
-                let by = deadline.into_iter().fold(after(DEFAULT_TIMEOUT), Instant::min);
+                let request = typed_stream::Request {
+                    peer: peer.clone(),
+                    name: typed_stream::stream_name(&path),
+                    frame: request,
+                    context,
+                    tier,
+                    send_by: deadline.into_iter().fold(after(DEFAULT_TIMEOUT), Instant::min),
+                };
                 let absent = async {
                     if of_group.is_some() {
                         peer.0.unreachable(false).await
@@ -330,31 +336,42 @@ impl Rpc {
                         peer.0.disconnected().await
                     }
                 };
-                let ((mut reader, writer), ends) = tokio::select! {
-                    biased;
-                    reason = absent => return Err(CallError::Unreachable { reason, sent: false }),
-                    opened = typed_stream::open(&peer, &path, context, tier, by) => opened?,
+                let sending = async {
+                    let (reader, writer) = tokio::select! {
+                        biased;
+                        reason = absent => return Err(CallError::Unreachable { reason, sent: false }),
+                        sent = request.send() => sent?,
+                    };
+                    let mut sending = Sending::new(writer);
+                    if of_group.is_none() {
+                        sending.start(parts.lock().take());
+                    }
+                    Ok((reader, sending))
                 };
-                // If this fails, the reader learns why.
-                let _ = writer.send(request).await;
-                let mut sending = Sending::new(writer);
-                if of_group.is_none() {
-                    sending.start(parts.lock().take());
-                }
-                let first = until(deadline, pin!(poll_fn(|cx| reader.poll(cx)))).await;
-                limit = reader.limit;
-                match first.ok_or(CallError::DeadlinePassed)??.ok_or(CallError::Cancelled)? {
-                    first if first.kind == Kind::Accepted => Ok((reader, sending, ends)),
-                    first => Err(CallError::aborted(Abort::parse(&first))),
-                }
+                accepted(sending, Watch::acceptance(deadline, None)).await.map_err(|ending| {
+                    match ending {
+                        Ending::Call(error) => error,
+                        Ending::TooMany(reached) => {
+                            limit = reached;
+                            CallError::TooMany
+                        }
+                        Ending::Application(_) => CallError::Decode("an unexpected frame".into()),
+                    }
+                })
             };
             let (kind, tier, hooks) = (RequestKind::Grpc, nesting::enter(), nesting::hooks());
             let outgoing =
                 Outgoing { kind, name: &path, declared: true, peer: &peer, context, tier, hooks };
             match outgoing.send(open, |_| Ok(())).await {
-                Ok(((reader, mut sending, ends), measured)) => {
+                Ok(((reader, mut sending), measured)) => {
                     sending.start(parts.lock().take());
-                    Ok(Opened { reader, sending, ends, measured, deadline, load: None })
+                    Ok(Stream {
+                        reader: reader.zero_copy(),
+                        sending,
+                        measured,
+                        deadline,
+                        load: None,
+                    })
                 }
                 Err(CallError::TooMany) => Err(failed(CallError::TooMany, Some(limit), &peer)),
                 Err(error) => Err(failed(error, None, &peer)),

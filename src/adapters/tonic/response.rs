@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures_util::future;
 use http::{HeaderMap, Response, StatusCode};
 use http_body::Frame as BodyFrame;
 use tokio::io::AsyncWriteExt;
@@ -14,46 +15,33 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::claim::Continuation;
 use super::codes::CodeCounter;
 use super::parts::Parts;
 use super::rest::Rest;
 use super::turn::Turn;
 use super::{code_in, decode_headers, decode_item, status_for};
-use crate::backend::{Ends, Waiting};
 use crate::error::CallError;
 use crate::messaging::rpc::typed_stream::frames::FrameReader;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
-use crate::node_state::NodeState;
 use crate::payload::grpc::Part;
 use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::pipeline::intercept::Failure;
-use crate::peer::pipeline::stats::Measured;
+use crate::peer::pipeline::stats::{Measured, Side};
 use crate::transport::ClusterTransport;
 use crate::typed::frames::encode_value;
 use crate::typed::group::OpenStream;
 use crate::util::tasks::until;
-use crate::wire::items::{Abort, Kind};
+use crate::wire::items::{Abort, Frame, Kind};
 
 /// The response to an RPC that went as a call.
 pub(super) struct Responded {
     pub(super) first: Part,
     /// Unless `first` is the whole response.
-    pub(super) rest: Option<Continuation>,
+    pub(super) rest: Option<Rest>,
     pub(super) peer: Peer,
     pub(super) path: Arc<str>,
     pub(super) deadline: Option<Instant>,
-}
-
-/// An RPC that goes as a stream, and that the server has accepted.
-pub(super) struct Opened {
-    pub(super) reader: FrameReader,
-    pub(super) sending: Sending,
-    pub(super) ends: Waiting<Ends>,
-    pub(super) measured: Measured,
-    pub(super) deadline: Option<Instant>,
-    pub(super) load: Option<OpenStream>,
 }
 
 pub(super) struct Receiver {
@@ -70,59 +58,60 @@ pub(super) struct Receiver {
 }
 
 enum Source {
-    Rest(Box<Rest>),
+    /// With the server and the RPC's path.
+    Rest(Box<(Rest, Peer, Arc<str>)>),
     Stream(Box<Stream>),
+}
+
+/// An RPC that goes as a stream, and that the server has accepted.
+pub(super) struct Stream {
+    pub(super) reader: FrameReader,
+    pub(super) sending: Sending,
+    pub(super) measured: Measured,
+    pub(super) deadline: Option<Instant>,
+    pub(super) load: Option<OpenStream>,
 }
 
 /// Sends the messages of a request.
 pub(super) struct Sending {
-    /// Until the task has it.
-    writer: Option<FrameWriter>,
+    writer: FrameWriter,
+    /// Has the task that does it, until that has ended.
     task: JoinSet<Result<(), Status>>,
-    node: Arc<NodeState>,
 }
 
 impl Sending {
     pub(super) fn new(writer: FrameWriter) -> Self {
-        Self { node: Arc::clone(&writer.node), writer: Some(writer), task: JoinSet::new() }
+        Self { writer, task: JoinSet::new() }
     }
 
-    /// The request goes on while nobody polls the response, as with tonic's transport. Only the first call has an effect.
+    /// The request goes on while nobody polls the response, as with tonic's transport.
     pub(super) fn start(&mut self, request: Option<Parts>) {
-        if let (Some(request), Some(writer)) = (request, self.writer.take()) {
-            self.task.spawn_on(send(request, writer), &self.node.application);
+        if let Some(request) = request {
+            self.task.spawn_on(send(request, self.writer.clone()), &self.writer.node.application);
+        }
+    }
+
+    /// Fails if the request's body has.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
+        match self.task.poll_join_next(cx) {
+            Poll::Ready(Some(Ok(sent))) => sent,
+            Poll::Ready(Some(Err(_))) => {
+                Err(Status::cancelled("the request's stream has panicked or was dropped"))
+            }
+            _ => Ok(()),
         }
     }
 }
 
-struct Stream {
-    reader: FrameReader,
-    /// Has the task that sends the request, until that has ended.
-    sending: JoinSet<Result<(), Status>>,
-    ends: Waiting<Ends>,
-    deadline: Option<Instant>,
-    node: Arc<NodeState>,
-    measured: Measured,
-    load: Option<OpenStream>,
-}
-
 impl Receiver {
-    pub(super) fn of_call(
-        Responded { first, rest, peer, path, deadline }: Responded,
-    ) -> Result<Self, Status> {
-        let Some(rest) = rest else {
-            return Ok(Self::new(Some(first), None, None));
-        };
-        let rest = Rest::new(rest, peer, path).map_err(status_for)?;
-        Ok(Self::new(Some(first), Some(Source::Rest(Box::new(rest))), deadline))
+    pub(super) fn of_call(Responded { first, rest, peer, path, deadline }: Responded) -> Self {
+        let source = rest.map(|rest| Source::Rest(Box::new((rest, peer, path))));
+        let deadline = deadline.filter(|_| source.is_some());
+        Self::new(Some(first), source, deadline)
     }
 
-    pub(super) fn of_stream(
-        Opened { reader, sending, ends, measured, deadline, load }: Opened,
-    ) -> Self {
-        let Sending { task: sending, node, .. } = sending;
-        let reader = reader.zero_copy();
-        let stream = Stream { reader, sending, ends, deadline, node, measured, load };
+    pub(super) fn of_stream(stream: Stream) -> Self {
+        let deadline = stream.deadline;
         Self::new(None, Some(Source::Stream(Box::new(stream))), deadline)
     }
 
@@ -160,15 +149,16 @@ impl Receiver {
         let next = match &mut self.source {
             None => Ok(None),
             Some(_) if is_late => Err(CallError::DeadlinePassed),
-            Some(Source::Rest(rest)) => ready!(self.turn.poll(cx, |cx| rest.poll(cx))),
-            Some(Source::Stream(stream)) => match stream.poll_sending(cx) {
-                Ok(()) => ready!(self.turn.poll(cx, |cx| stream.poll(cx))),
+            Some(Source::Rest(rest)) => ready!(self.turn.poll(cx, |cx| rest.0.poll(cx))),
+            Some(Source::Stream(stream)) => match stream.sending.poll(cx) {
+                Ok(()) => ready!(self.turn.poll(cx, |cx| stream.reader.poll(cx))),
                 Err(status) => {
                     self.end(Err(Failure::CANCELLED));
                     return Poll::Ready(Err(status));
                 }
             },
         };
+        let next = next.and_then(|frame| frame.map(part_of).transpose());
         match &next {
             Ok(Some(_)) => {}
             Ok(None) => self.end(Ok(())),
@@ -193,7 +183,13 @@ impl Receiver {
 
     fn end(&mut self, outcome: Result<(), Failure>) {
         match self.source.take() {
-            Some(Source::Rest(rest)) => rest.end(outcome),
+            // The metrics have counted the call as a success, so only a failure is news.
+            Some(Source::Rest(rest)) => {
+                let (_, server, path) = &*rest;
+                if let (Err(failure), Some(pipeline)) = (outcome, server.0.pipeline.upgrade()) {
+                    pipeline.stats.count_late(Side::Client, path, failure);
+                }
+            }
             Some(Source::Stream(mut stream)) => {
                 stream.measured.end(outcome);
                 stream.load.take().into_iter().for_each(|load| load.end_grpc(outcome.is_ok()));
@@ -249,46 +245,36 @@ impl Drop for Receiver {
     }
 }
 
+/// The frame that accepts the rest of a response is an empty part.
+fn part_of(frame: Frame) -> Result<Part, CallError> {
+    match frame.kind {
+        Kind::Accepted => Ok(Part::default()),
+        Kind::Item => decode_item(frame),
+        _ => Err(CallError::aborted(Abort::parse(&frame))),
+    }
+}
+
 impl Stream {
-    /// Fails if the request's body has.
-    fn poll_sending(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
-        match self.sending.poll_join_next(cx) {
-            Poll::Ready(Some(Ok(sent))) => sent,
-            Poll::Ready(Some(Err(_))) => {
-                Err(Status::cancelled("the request's stream has panicked or was dropped"))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Part>, CallError>> {
-        Poll::Ready(match ready!(self.reader.poll(cx))? {
-            Some(frame) if frame.kind == Kind::Item => decode_item(frame).map(Some),
-            Some(frame) => Err(CallError::aborted(Abort::parse(&frame))),
-            None => Ok(None),
-        })
-    }
-
     /// In a task, reads the response to its end, and goes on sending for as long as the server reads. If the response
-    /// `is_abandoned`, the RPC is cancelled once its request has been sent.
+    /// `is_abandoned`, the RPC is cancelled once its request has been sent or stopped.
     fn discard_response(self, is_abandoned: bool, client: Option<ClusterTransport>) {
-        let Self { mut reader, mut sending, ends, deadline, node, measured, load } = self;
+        let Self { mut reader, sending, deadline, measured, load } = self;
+        let FrameWriter { monitor: Some(monitor), node, .. } = &sending.writer else { return };
+        let (runtime, stopped) = (node.runtime.clone(), Arc::clone(monitor).sending_ended());
+        let mut task = sending.task;
         let rest = async move {
             let _client = client;
             let read = async { while let Ok(Some(_)) = poll_fn(|cx| reader.poll(cx)).await {} };
+            let mut sent = future::select(Box::pin(task.join_next()), stopped);
             tokio::select! {
                 biased;
                 () = read => drop((measured, load)),
-                _ = sending.join_next(), if is_abandoned => return,
+                _ = &mut sent, if is_abandoned => return,
                 () = sleep(DEFAULT_TIMEOUT), if !is_abandoned => return,
             }
-            tokio::select! {
-                biased;
-                _ = sending.join_next() => {}
-                _ = ends => {}
-            }
+            sent.await;
         };
-        node.runtime.spawn(async move { until(deadline, pin!(rest)).await });
+        runtime.spawn(async move { until(deadline, pin!(rest)).await });
     }
 }
 

@@ -26,7 +26,7 @@ use super::{
 };
 use crate::error::{CallError, HandlerExists};
 use crate::messaging::rpc::call::handler::CallHandler;
-use crate::messaging::rpc::feed::legacy::parked::Parked;
+use crate::messaging::rpc::compat::parked::Parked;
 use crate::messaging::rpc::feed::outlet::{Handling, Out};
 use crate::messaging::rpc::feed::pushed;
 use crate::messaging::rpc::typed_stream::frames::FrameReader;

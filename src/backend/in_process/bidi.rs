@@ -326,6 +326,10 @@ impl StreamMonitor for Monitor {
         })
     }
 
+    fn sending_ended(self: Arc<Self>) -> Waiting<()> {
+        Box::pin(async move { drop(self.wait(&self.out.end).await) })
+    }
+
     fn lift_window(&self) {
         self.out.change(|state| state.is_window_lifted = true);
     }

@@ -1,5 +1,6 @@
 //! Watches both directions of a byte stream over QUIC.
 
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,16 +34,32 @@ impl StreamMonitor for QuicMonitor {
 
     fn ends(self: Arc<Self>) -> Waiting<Ends> {
         Box::pin(async move {
-            let sending = self.outbound.end().await;
-            let receiving = match sending {
-                // Without a flow stream, the end behind unread bytes stays unknown.
-                Err(BidiError::Link(_)) if self.refusal_lag.is_some() => {
-                    self.inbound.end().get().unwrap_or(&sending).clone()
+            // Without a flow stream, the end behind unread bytes stays unknown if the connection ends.
+            let unknown = async {
+                match self.outbound.end().await {
+                    lost @ Err(BidiError::Link(_)) => {
+                        self.inbound.end().get().unwrap_or(&lost).clone()
+                    }
+                    _ => pending().await,
                 }
-                _ => self.inbound.ended().await,
             };
+            let receiving = tokio::select! {
+                biased;
+                receiving = self.inbound.ended() => receiving,
+                lost = unknown, if self.refusal_lag.is_some() => lost,
+            };
+            // Last, because this wait costs a task with a timer.
+            let sending = self.outbound.end().await;
             Ends { sending, receiving }
         })
+    }
+
+    fn sending_ended(self: Arc<Self>) -> Waiting<()> {
+        Box::pin(async move { self.outbound.ended().await })
+    }
+
+    fn release(&self) {
+        self.inbound.release();
     }
 
     fn lift_window(&self) {

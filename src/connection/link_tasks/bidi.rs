@@ -9,11 +9,10 @@ use crate::messaging::handlers::Handlers;
 use crate::messaging::rpc::call::batch;
 use crate::messaging::rpc::call::handler::CallHandler;
 use crate::messaging::rpc::call::server::{Callee, Server};
-use crate::messaging::rpc::feed::client::Items;
-use crate::messaging::rpc::feed::legacy::server::Feeds;
+use crate::messaging::rpc::compat::server::Feeds;
 use crate::messaging::rpc::messages::read_exact;
 use crate::messaging::rpc::stream::server::Arrived;
-use crate::messaging::rpc::{feed, typed_stream};
+use crate::messaging::rpc::{compat, feed, typed_stream};
 use crate::peer::PeerCore;
 use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::pipeline::Pipeline;
@@ -88,50 +87,48 @@ impl<L: BackendLink> Callee for Arc<Shared<L>> {
 async fn serve_stream<L: BackendLink>(
     handlers: Arc<Handlers>,
     peer: &PeerCore,
-    stream: Arrived<L>,
+    arrived: Arrived<L>,
 ) {
-    let node = &peer.node;
-    if let Some(token) = feed::pushed::token_of(stream.name()) {
+    let (node, name) = (&peer.node, &*arrived.stream.name);
+    if let Some(token) = feed::pushed::token_of(name) {
         return match handlers.grpc.awaited.take(peer, token) {
-            Some(caller) => drop(caller.send(Items::of_pushed(stream.accept_as_own()))),
-            None => stream.refuse(&CallError::NoHandler),
+            Some(caller) => drop(caller.send(feed::pushed::receive(arrived.accept_as_own()))),
+            None => arrived.stream.refuse(&CallError::NoHandler),
         };
     }
     // These responses belong to calls that the node has accepted, so it serves them during a shutdown too.
-    if stream.name() == feed::legacy::GRPC_STREAM && handlers.grpc.parked.is_used() {
+    if name == compat::GRPC_STREAM && handlers.grpc.parked.is_used() {
         let feeds = Feeds::Parked(Arc::clone(&handlers.grpc.parked));
-        return stream.spawn(move |stream| feed::legacy::server::serve(stream.accept(), feeds));
+        return arrived.spawn(move |stream| compat::server::serve(stream.accept(), feeds));
     }
     let pipeline = Arc::clone(&handlers.pipeline);
     let may_have_feeds = !handlers.feeds.is_empty() || !pipeline.serving.initialized();
-    let is_feeds = may_have_feeds && stream.name() == feed::legacy::STREAM;
-    let is_feed = may_have_feeds && stream.name() == feed::STREAM;
+    let is_feeds = may_have_feeds && name == compat::STREAM;
+    let is_feed = may_have_feeds && name == feed::STREAM;
     // Each subscription waits for a deferred start by itself, because its deadline counts from when it is read.
     let started = is_feed || is_feeds || pipeline.started(node).await.is_ok();
-    let name = typed_stream::name_of(stream.name());
-    let typed = name.and_then(|name| handlers.typed_stream(name));
+    let declared = typed_stream::name_of(name);
+    let typed = declared.and_then(|name| handlers.typed_stream(name));
     if !started || !node.is_running() {
-        stream.refuse(&pipeline.reject(CallError::ShuttingDown));
+        arrived.stream.refuse(&pipeline.reject(CallError::ShuttingDown));
     } else if is_feed {
-        stream.without_limit().spawn(move |stream| async move {
+        arrived.spawn(move |stream| async move {
             feed::server::serve(stream.accept(), &pipeline, &handlers.feeds).await;
         });
     } else if is_feeds {
         let feeds = Feeds::Declared(pipeline, Arc::clone(&handlers.feeds));
-        stream.spawn(move |stream| feed::legacy::server::serve(stream.accept(), feeds));
+        arrived.spawn(move |stream| compat::server::serve(stream.accept(), feeds));
     } else if let Some(cancel) = typed.map(|entry| entry.handler.cancel) {
         // gRPC's client cannot send its request again.
-        let is_declared = name.is_some_and(|name| handlers.typed_streams.get(name).is_some());
-        let stream = if is_declared { stream.with_retries() } else { stream };
-        stream.spawn(move |stream| async move {
-            typed_stream::serve(stream.accept(), cancel, &pipeline, |name| {
-                handlers.typed_stream(name)
-            })
-            .await
+        let is_grpc = declared.is_none_or(|name| handlers.typed_streams.get(name).is_none());
+        let arrived = if is_grpc { arrived } else { arrived.with_retries() };
+        arrived.spawn(move |stream| async move {
+            let lookup = |name: &str| handlers.typed_stream(name);
+            typed_stream::serve(stream.accept(), cancel, &pipeline, lookup).await;
         });
-    } else if handlers.streams.get_for_path(stream.name(), |_| true).is_some() {
-        stream.spawn(|stream| async move { stream.serve(&pipeline, &handlers.streams).await });
+    } else if handlers.streams.get_for_path(name, |_| true).is_some() {
+        arrived.spawn(|stream| async move { stream.serve(&pipeline, &handlers.streams).await });
     } else {
-        stream.refuse(&pipeline.reject(CallError::NoHandler));
+        arrived.stream.refuse(&pipeline.reject(CallError::NoHandler));
     }
 }

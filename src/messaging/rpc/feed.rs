@@ -5,10 +5,8 @@
 
 pub(crate) mod batch;
 pub(crate) mod client;
-pub(crate) mod legacy;
 pub(crate) mod outlet;
 pub(crate) mod pushed;
 pub(crate) mod server;
-pub(crate) mod sink;
 
 pub(crate) use crate::wire::items::FEED_STREAM as STREAM;

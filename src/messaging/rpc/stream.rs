@@ -4,6 +4,7 @@ mod buffered;
 mod halves;
 pub(crate) mod handler;
 mod opening;
+mod owner;
 pub(crate) mod server;
 
 use std::pin::Pin;
@@ -18,7 +19,7 @@ use super::messages::write_all;
 use crate::error::{CallError, StreamError};
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
-use crate::peer::caller_link::{Guard, RawStream};
+use crate::peer::caller_link::RawStream;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::table::RequestKind;
@@ -27,9 +28,11 @@ use crate::util::tasks::{after, consume_budget, has_passed};
 use crate::wire::bidi::{self, MAX_NAME, Tier};
 use crate::wire::control::Extensions;
 pub(crate) use buffered::Buffered;
+use halves::InUse;
 pub(crate) use halves::call_error;
 pub use halves::{StreamReader, StreamWriter};
 use opening::while_polled;
+use owner::Owner;
 
 /// A bidirectional byte stream between two nodes; made by [`Peer::open_stream`]. Read and write it with tokio's
 /// [`AsyncReadExt`](tokio::io::AsyncReadExt) and [`AsyncWriteExt`](tokio::io::AsyncWriteExt).
@@ -163,9 +166,7 @@ impl Peer {
         }
         let attempt = || self.clone().open(name.into(), context.clone(), tier, deadline);
         let raw = while_polled(&self.0.node.runtime, attempt).await?;
-        let mut stream = ByteStream::new(raw, name.into(), self.clone().for_handler());
-        stream.writer.await_verdict();
-        Ok(stream)
+        Ok(ByteStream::new(raw, None, name.into(), self.clone().for_handler()))
     }
 
     /// Cancel-safe.
@@ -198,7 +199,7 @@ impl Peer {
                 if !extensions.bidi || (context.has_values() && !extensions.services) {
                     return Err(StreamError::Unsupported);
                 }
-                let Ok(mut raw) = link.open_stream(tier).await else {
+                let Ok((mut raw, of_link)) = link.open_stream(tier).await else {
                     tried = Some(Arc::downgrade(&link));
                     continue;
                 };
@@ -213,8 +214,8 @@ impl Peer {
                 bidi::Kind::Bytes(extensions.tier(tier)).write_into(&mut first);
                 // If this fails, the caller learns why from the stream itself.
                 let _ = write_all(&mut *raw.send, first.freeze()).await;
-                raw.guard = Arc::new((permit, raw.guard));
-                limits.track(&raw.monitor);
+                let guard = (permit, of_link, limits.unfinished.subscribe());
+                peer.node.runtime.spawn(Owner::new(&raw, guard).run());
                 return Ok(raw);
             }
         };
@@ -230,15 +231,10 @@ impl Peer {
 }
 
 impl ByteStream {
-    fn new(raw: RawStream, name: Box<str>, peer: Peer) -> Self {
+    fn new(raw: RawStream, in_use: Option<InUse>, name: Box<str>, peer: Peer) -> Self {
         let extensions = raw.extensions;
-        let (reader, writer) = halves::split(raw);
+        let (reader, writer) = halves::split(raw, in_use);
         Self { reader, writer, name, peer, extensions }
-    }
-
-    /// Takes what holds the stream's permit and its connection, so that neither the halves nor unread bytes keep those.
-    pub(super) fn take_guard(&mut self) -> Option<Guard> {
-        self.reader.take_guard().and(self.writer.take_guard())
     }
 
     /// The name with which the stream was opened.

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use self::frames::FrameReader;
 use self::writer::FrameWriter;
 use super::stream::ByteStream;
-use crate::backend::{BidiError, Ends, Waiting};
+use crate::backend::{BidiError, Ends};
 use crate::error::CallError;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
@@ -23,7 +23,7 @@ use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::table::{Entry, RequestKind};
 use crate::util::tasks::BoxFuture;
 use crate::wire::bidi::Tier;
-use crate::wire::items::{Frame, Kind};
+use crate::wire::items::{FEED_STREAM, Frame, Kind};
 
 /// The name of the byte stream is this, and the name of the declaration.
 const PREFIX: &str = "cluster-quic/streams/";
@@ -33,17 +33,36 @@ pub(crate) fn name_of(stream: &str) -> Option<&str> {
     stream.strip_prefix(PREFIX)
 }
 
-/// Also returns a future for the end of both directions.
-pub(crate) async fn open(
-    peer: &Peer,
-    name: &str,
-    context: CallContext,
-    tier: Tier,
-    by: Instant,
-) -> Result<((FrameReader, FrameWriter), Waiting<Ends>), CallError> {
-    let stream = peer.open_with(&format!("{PREFIX}{name}"), context, tier, by).await?;
-    let ends = stream.reader.ends();
-    Ok((frames::split(stream), ends))
+/// The name of the byte stream for the declaration or gRPC method `name`.
+pub(crate) fn stream_name(name: &str) -> String {
+    format!("{PREFIX}{name}")
+}
+
+/// What opens a subscription, an upload, a duplex stream or a streaming RPC.
+pub(crate) struct Request {
+    pub(crate) peer: Peer,
+    /// That of its byte stream.
+    pub(crate) name: String,
+    /// The whole first frame.
+    pub(crate) frame: Bytes,
+    pub(crate) context: CallContext,
+    pub(crate) tier: Tier,
+    pub(crate) send_by: Instant,
+}
+
+impl Request {
+    /// Opens its byte stream, and sends it. Does not wait for the peer.
+    pub(crate) async fn send(self) -> Result<(FrameReader, FrameWriter), CallError> {
+        let mut stream =
+            self.peer.open_with(&self.name, self.context, self.tier, self.send_by).await?;
+        if self.name == FEED_STREAM {
+            stream.reader.keep_unread();
+        }
+        let (reader, writer) = frames::split(stream);
+        // If this fails, the reader learns why.
+        let _ = writer.send(self.frame).await;
+        Ok((reader, writer))
+    }
 }
 
 pub(crate) struct TypedStreamHandler {
@@ -127,7 +146,6 @@ mod tests {
 
     use super::*;
     use crate::internal::bench_support::with_extensions_of_0_1_4;
-    use crate::wire::items::FEED_STREAM;
     use crate::{ClusterTransport, Config, ConfigBuilder, Feed, InProcessNetwork, Upload};
 
     /// A byte stream's name, and its first frame's body: the payload of `()`, for a feed after its name.

@@ -31,7 +31,7 @@ pub(super) trait Stream: Send + Sync {
     fn reprioritize(&self);
 
     /// The peer has announced that it stops the stream.
-    fn expect_stop(&self);
+    fn expect_stop(self: Arc<Self>);
 }
 
 pub(super) struct Ledger {
@@ -214,12 +214,13 @@ impl Ledger {
     }
 
     /// Wakes the stream's writer.
-    pub(super) fn wake(&mut self, id: u64) {
+    fn wake(&mut self, id: u64) {
         self.update(id, |_| {});
     }
 
     pub(super) fn remove(&mut self, id: u64) {
-        if let Some(account) = self.streams.remove(&id) {
+        if let Some(mut account) = self.streams.remove(&id) {
+            account.wake();
             self.busy.remove(&id);
             self.pieces -= account.pieces;
             self.unacked -= account.unacked();

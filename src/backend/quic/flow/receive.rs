@@ -79,6 +79,8 @@ struct State {
     extra: Option<Charge>,
     /// The unread bytes that neither the stream's first window nor `extra` covers.
     backlog: Option<Charge>,
+    /// Whether the stream's owner has ended, and with it the charge for the first window.
+    is_released: bool,
 }
 
 impl Receiver {
@@ -179,9 +181,7 @@ impl ReceiveHalf for Receiver {
         state.buffer = Buffer::default();
         state.reassembly = None;
         state.backlog = None;
-        if state.extra.take().is_some() {
-            self.inbound.flow.submit(Job::Unregister(self.inbound.id));
-        }
+        self.inbound.unregister(&mut state);
         if state.reported > 0 {
             self.inbound.flow.offsets.lock().remove(&self.inbound.id);
         }
@@ -226,6 +226,15 @@ impl Inbound {
         self.state.lock().buffer.len()
     }
 
+    /// Gives up the windows of a stream that has ended, and charges its unread bytes as such.
+    pub(in crate::backend::quic) fn release(&self) {
+        let mut state = self.state.lock();
+        state.is_released = true;
+        self.unregister(&mut state);
+        state.buffer.compact();
+        self.charge_backlog(&mut state);
+    }
+
     /// The window that costs the peer no credit.
     fn window(&self, state: &State) -> u64 {
         self.flow.terms.get().map_or(INITIAL_WINDOW, |terms| terms.base_window)
@@ -255,7 +264,8 @@ impl Inbound {
     }
 
     fn charge_backlog(&self, state: &mut State) {
-        let covered = INITIAL_WINDOW + state.extra.as_ref().map_or(0, Charge::bytes);
+        let first_window = if state.is_released { 0 } else { INITIAL_WINDOW };
+        let covered = first_window + state.extra.as_ref().map_or(0, Charge::bytes);
         let bytes = (state.buffer.len() as u64).saturating_sub(covered);
         match (&mut state.backlog, self.flow.memory()) {
             (Some(backlog), _) => backlog.set(bytes),
@@ -277,6 +287,12 @@ impl Inbound {
         {
             state.extra = Some(memory.windows.charge(0));
             self.flow.submit(Job::Register(self.id, Arc::downgrade(self)));
+        }
+    }
+
+    fn unregister(&self, state: &mut State) {
+        if state.extra.take().is_some() {
+            self.flow.submit(Job::Unregister(self.id));
         }
     }
 

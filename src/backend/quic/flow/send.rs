@@ -32,9 +32,13 @@ pub(crate) struct Sender {
     policy: Policy,
     /// How many bytes were written without an account in the ledger; `None` once there is one.
     unbooked: Option<usize>,
-    stopped: Option<Waiting<Result<Option<VarInt>, StoppedError>>>,
-    _task: Arc<FlowTask>,
+    /// While this is pending, quinn has a record of the stream, which a reset would [leak](super::stop).
+    stopped: Option<Stopped>,
+    /// Whether the flow task has taken over the stream and its account.
+    is_detached: bool,
 }
+
+type Stopped = Waiting<Result<Option<VarInt>, StoppedError>>;
 
 /// What a stream's writer shares with the flow task.
 pub(in crate::backend::quic) struct Outbound {
@@ -52,12 +56,12 @@ struct Open {
     stream: SendStream,
     priority: Priority,
     finished: bool,
-    /// Whether quinn has a record of the stream, which a reset would [leak](super::stop).
-    recorded: bool,
     /// The writer that quinn has blocked last.
     writer: Option<Waker>,
-    /// The other direction, until a [`StopWatcher`] takes it.
+    /// The other direction, until the stream has a [`StopWatcher`].
     reverse: Option<Arc<Inbound>>,
+    /// Held here, so that a stream that has ended does not keep the connection and its socket open.
+    _task: Arc<FlowTask>,
 }
 
 impl Open {
@@ -105,9 +109,9 @@ impl Sender {
                 stream,
                 priority: Priority::Shared,
                 finished: false,
-                recorded: false,
                 writer: None,
                 reverse,
+                _task: Arc::clone(task),
             })),
             end: SetOnce::new(),
             ending: Notify::new(),
@@ -117,7 +121,7 @@ impl Sender {
             policy: Traffic::Call.into(),
             unbooked: Some(0),
             stopped: None,
-            _task: Arc::clone(task),
+            is_detached: false,
         }
     }
 
@@ -133,6 +137,20 @@ impl Sender {
             let memory = memory.map(|memory| memory.send_buffers.charge(0));
             flow.ledger().insert(self.outbound.id, stream, offset as u64, memory);
         }
+    }
+
+    /// Lets the flow task see a finished stream to its end. What is left is within its credit, so it is soon acknowledged.
+    fn detach(&mut self, mut stream: SendStream, stopped: Stopped) {
+        self.is_detached = true;
+        let _ = self.outbound.end.set(Ok(()));
+        let outbound = Arc::clone(&self.outbound);
+        self.outbound.flow.spawn(async move {
+            if stopped.await != Ok(None) {
+                // quinn would keep the pieces, and the capacity that they hold, until the connection's last handle is dropped.
+                let _ = stream.reset(VarInt::from_u32(0));
+            }
+            outbound.flow.ledger().remove(outbound.id);
+        });
     }
 }
 
@@ -156,7 +174,7 @@ impl SendHalf for Sender {
         let mut ledger = self.outbound.flow.ledger();
         let capacity = ledger.poll_capacity(self.outbound.id, cx);
         if capacity.is_ready() {
-            return capacity;
+            return capacity.map(|capacity| capacity.or_else(|error| self.outbound.fail(error)));
         }
         let needs_credit = ledger.on_blocked(self.outbound.id);
         drop(ledger);
@@ -191,7 +209,9 @@ impl SendHalf for Sender {
         let len = if bytes.len() > capacity { capacity.min(CHUNK) } else { bytes.len() };
         let (flow, id) = (&self.outbound.flow, self.outbound.id);
         let mut stream = self.outbound.stream.lock();
-        let booking = flow.ledger().book(id, self.policy, len as u64).ok_or(BidiError::Reset(0))?;
+        let Some(booking) = flow.ledger().book(id, self.policy, len as u64) else {
+            return Poll::Ready(self.outbound.fail(BidiError::Reset(0)));
+        };
         if booking.contended {
             flow.submit(Job::Schedule);
         }
@@ -233,10 +253,8 @@ impl SendHalf for Sender {
 
     fn poll_done(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BidiError>> {
         if self.stopped.is_none() {
-            self.stopped = self.outbound.stream.lock().as_mut().map(|out| {
-                out.recorded = true;
-                Box::pin(out.stream.stopped()) as _
-            });
+            let stream = self.outbound.stream.lock();
+            self.stopped = stream.as_ref().map(|out| Box::pin(out.stream.stopped()) as _);
         }
         if let Some(stopped) = &mut self.stopped {
             self.outbound.on_stopped(ready!(Pin::new(stopped).poll(cx)));
@@ -246,6 +264,12 @@ impl SendHalf for Sender {
     }
 
     fn reset(&mut self, code: u64) {
+        if let Some(stopped) = self.stopped.take() {
+            let finished = self.outbound.stream.lock().take_if(|out| out.finished);
+            if let Some(out) = finished {
+                return self.detach(out.stream, stopped);
+            }
+        }
         self.outbound.close(Ok(()), code);
     }
 }
@@ -254,7 +278,7 @@ impl Drop for Sender {
     fn drop(&mut self) {
         // quinn would finish the stream, and the peer would take a truncated message for a whole one.
         self.reset(0);
-        if self.unbooked.is_none() {
+        if self.unbooked.is_none() && !self.is_detached {
             self.outbound.flow.ledger().remove(self.outbound.id);
         }
     }
@@ -271,7 +295,7 @@ impl Outbound {
         self.flow.ledger().lift_window(self.id);
     }
 
-    pub(super) async fn ended(&self) {
+    pub(in crate::backend::quic) async fn ended(&self) {
         self.end.wait().await;
     }
 
@@ -290,7 +314,7 @@ impl Outbound {
         bytes: &mut Bytes,
     ) -> Poll<Result<(), BidiError>> {
         let Some(out) = stream else {
-            return Poll::Ready(self.outcome().and(Err(BidiError::Reset(0))));
+            return Poll::Ready(self.fail(BidiError::Reset(0)));
         };
         // quinn remembers the waker, so the future may be dropped.
         let written = pin!(out.stream.write_chunks(std::slice::from_mut(bytes))).poll(cx);
@@ -314,7 +338,8 @@ impl Outbound {
     fn watch(self: &Arc<Self>) {
         let reverse = self.stream.lock().as_mut().and_then(|out| out.reverse.take());
         if let Some(reverse) = reverse {
-            self.flow.submit(Job::Watch(StopWatcher { outbound: Arc::clone(self), reverse }));
+            let is_announced = reverse.announces_stop.load(Ordering::Relaxed);
+            self.flow.submit(Job::Watch(StopWatcher { outbound: Arc::clone(self), is_announced }));
         }
     }
 
@@ -379,15 +404,17 @@ impl Outbound {
         let Some(mut out) = stream.take() else { return };
         let failed = end.is_err();
         let _ = self.end.set(end);
-        // What is left of a finished stream is within its credit, so it is soon acknowledged, and quinn drops its record.
-        if failed || !(out.finished && out.recorded) {
-            let _ = out.stream.reset(VarInt::try_from(code).unwrap_or(VarInt::MAX));
-        }
+        let _ = out.stream.reset(VarInt::try_from(code).unwrap_or(VarInt::MAX));
         if failed {
-            // Its writer may wait for credit, or in quinn.
-            self.flow.ledger().wake(self.id);
+            // Its writer may wait for credit, or in quinn. It may also never look again.
+            self.flow.ledger().remove(self.id);
             out.writer.into_iter().for_each(Waker::wake);
         }
+    }
+
+    /// The error with which the stream has ended, or else `error`.
+    fn fail<T>(&self, error: BidiError) -> Result<T, BidiError> {
+        self.outcome().and(Err(error))
     }
 
     fn outcome(&self) -> Result<(), BidiError> {
@@ -396,8 +423,9 @@ impl Outbound {
 }
 
 impl Stream for Outbound {
-    fn expect_stop(&self) {
+    fn expect_stop(self: Arc<Self>) {
         self.ending.notify_one();
+        self.watch();
     }
 
     fn reprioritize(&self) {

@@ -1,9 +1,11 @@
 //! What the streams of a connection share with its flow task.
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
+use futures_util::FutureExt;
 use quinn::RecvStream;
 use tokio::sync::{SetOnce, mpsc};
 
@@ -15,7 +17,7 @@ use crate::backend::quic::close::Closing;
 use crate::config::Config;
 use crate::config::memory::CONNECTION_BYTES;
 use crate::error::AssociationError;
-use crate::node_state::memory::{Charge, PeerMemory};
+use crate::node_state::memory::PeerMemory;
 use crate::util::sync::{Mutex, MutexGuard};
 use crate::wire::control::Extensions;
 use crate::wire::flow::{INITIAL_WINDOW, Message};
@@ -49,7 +51,6 @@ pub(super) struct Terms {
     pub(super) gives_credit: bool,
     /// Whether both sides send [`Message::Stopped`].
     pub(super) announces_stops: bool,
-    _connection: Charge,
 }
 
 /// Work for the connection's flow task.
@@ -100,8 +101,10 @@ impl Flow {
             max_window: config.max_window(),
             gives_credit: extensions.credit,
             announces_stops: extensions.own_streams,
-            _connection: memory.connections.charge(CONNECTION_BYTES),
         });
+        // Not part of the terms, which the handles of streams keep after the connection's end.
+        let connection = memory.connections.charge(CONNECTION_BYTES);
+        self.spawn(pending().map(|()| drop(connection)));
         self.send(match extensions.credit {
             true => Message::MaxWindow { bytes: terms.max_window },
             false => Message::BaseWindow { bytes: terms.base_window },

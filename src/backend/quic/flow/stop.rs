@@ -4,13 +4,11 @@
 //! resets the stream, the record stays for the life of the connection. So a stream that may yet be reset is probed instead.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quinn::Connection;
 use tokio::time::{Instant, sleep};
 
-use super::receive::Inbound;
 use super::send::Outbound;
 
 /// The time between probes doubles from the first to the last.
@@ -23,19 +21,16 @@ const ANNOUNCED_INTERVAL: Duration = Duration::from_secs(60);
 /// Watches one stream until it has ended. Dropping it ends the stream, because nobody else would wake its waiters.
 pub(super) struct StopWatcher {
     pub(super) outbound: Arc<Outbound>,
-    /// The other direction. A peer that drops the stream resets it in the same packet, which saves the wait for a probe.
-    pub(super) reverse: Arc<Inbound>,
+    /// Whether the peer announces that it stops this stream.
+    pub(super) is_announced: bool,
 }
 
 impl StopWatcher {
     /// All watchers of a connection keep time from its `start`, so that their probes share packets.
     pub(super) async fn run(self, connection: Connection, start: Instant) {
-        let is_announced = self.reverse.announces_stop.load(Ordering::Relaxed);
-        let mut interval = if is_announced { 10 * LAST_INTERVAL } else { FIRST_INTERVAL };
-        let mut last_interval = if is_announced { ANNOUNCED_INTERVAL } else { LAST_INTERVAL };
+        let mut interval = if self.is_announced { 10 * LAST_INTERVAL } else { FIRST_INTERVAL };
+        let mut last_interval = if self.is_announced { ANNOUNCED_INTERVAL } else { LAST_INTERVAL };
         let mut seen = 0;
-        // Its end is no news if stops are announced.
-        let mut reverse_ended = is_announced;
         loop {
             let stops = connection.stats().frame_rx.stop_sending;
             if self.outbound.probe(stops != seen) {
@@ -49,9 +44,6 @@ impl StopWatcher {
                 () = self.outbound.ending.notified() => {
                     interval = FIRST_INTERVAL;
                     last_interval = LAST_INTERVAL;
-                }
-                _ = self.reverse.end().wait(), if !reverse_ended => {
-                    (interval, reverse_ended) = (FIRST_INTERVAL, true);
                 }
                 () = sleep(interval - Duration::from_nanos(phase)) => interval = last_interval.min(2 * interval),
             }

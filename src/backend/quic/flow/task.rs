@@ -34,7 +34,7 @@ const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
 /// One message for each stream comes on top.
 const MAX_OUTBOX: usize = 64 * 1024;
 
-/// Keeps the task running. The link and each of its streams hold it.
+/// Keeps the task running. The link holds it, and so does each direction of a stream until its end.
 pub(in crate::backend::quic) struct FlowTask {
     pub(in crate::backend::quic) flow: Arc<Flow>,
     task: AbortHandle,
@@ -315,7 +315,9 @@ async fn listen(flow: Arc<Flow>, connection: Connection, mut stream: RecvStream)
             }
             Some(Message::Stopped { stream }) => {
                 let stream = flow.ledger().stream(stream);
-                stream.inspect(|stream| stream.expect_stop());
+                if let Some(stream) = stream {
+                    stream.expect_stop();
+                }
             }
             Some(Message::Recall) => flow.submit(Job::Recalled),
             Some(Message::LargePackets { token }) => drop(flow.peer_token.set(token)),

@@ -3,26 +3,41 @@
 use bytes::BytesMut;
 use serde::Serialize;
 
-use super::sink::{Sink, Slot};
+use crate::messaging::rpc::typed_stream::writer::{FrameWriter, Vacancy};
 use crate::payload::cbor::{self, Arrays};
 use crate::wire::control::Codes;
-use crate::wire::items::{Abort, HEADER, Header, Kind};
+use crate::wire::items::{Abort, HEADER, Header, Kind, READ_BUFFER};
+
+/// So many bytes fit one system call. A few more would need a second one.
+const MAX_BATCH: usize = 60_000;
 
 /// It is sent when it is dropped, so that a panic of the handler's stream loses no earlier item.
 pub(crate) struct Batch<'a> {
-    slot: Option<Slot<'a>>,
-    id: u64,
+    writer: &'a FrameWriter,
+    /// `None` if the batch joins frames that flow control holds back.
+    vacancy: Option<Vacancy<'a>>,
     buf: BytesMut,
     /// The length of the whole frames in `buf`.
     len: usize,
 }
 
 impl<'a> Batch<'a> {
-    /// Waits for a slot first, so that the number of encoded copies is bounded. `None` if the stream has ended.
-    pub(crate) async fn new(sink: &'a Sink, capacity: usize) -> Option<Self> {
-        let slot = Some(sink.slot().await?);
-        let id = sink.legacy().map_or(0, |shared| shared.id);
-        Some(Self { slot, id, buf: BytesMut::with_capacity(capacity), len: 0 })
+    /// How long the next batch may be, if the last one had `len` bytes. 0 if flow control permits none.
+    pub(crate) fn max_len(writer: &FrameWriter, len: usize) -> usize {
+        if writer.may_join(len) {
+            // A shutdown can deliver only one full batch to a stalled subscriber, and frames are waiting before a joining one.
+            writer.batch_limit(READ_BUFFER)
+        } else if writer.is_blocked() {
+            0
+        } else {
+            writer.batch_limit(MAX_BATCH)
+        }
+    }
+
+    /// Does not wait for flow control. `None` if the stream has ended.
+    pub(crate) async fn new(writer: &'a FrameWriter, capacity: usize) -> Option<Self> {
+        let vacancy = if writer.is_blocked() { None } else { Some(writer.vacancy().await.ok()?) };
+        Some(Self { writer, vacancy, buf: BytesMut::with_capacity(capacity), len: 0 })
     }
 
     #[inline]
@@ -41,21 +56,14 @@ impl<'a> Batch<'a> {
         match cbor::encode_with(arrays, value, &mut self.buf) {
             Ok(_) => Some(self.end(kind)),
             Err(error) => {
-                self.push_abort(&Abort::Failed(format!("cannot encode the response: {error}")));
+                let abort = Abort::Failed(format!("cannot encode the response: {error}"));
+                let (kind, text) = abort.encode(Codes::Numbers);
+                self.begin();
+                self.buf.extend_from_slice(text.as_bytes());
+                self.end(kind);
                 None
             }
         }
-    }
-
-    pub(crate) fn push_abort(&mut self, abort: &Abort) {
-        let codes = match self.slot {
-            Some(Slot::Legacy(_)) => Codes::Sentences,
-            _ => Codes::Numbers,
-        };
-        let (kind, text) = abort.encode(codes);
-        self.begin();
-        self.buf.extend_from_slice(text.as_bytes());
-        self.end(kind);
     }
 
     pub(crate) fn push_empty(&mut self, kind: Kind) {
@@ -71,7 +79,7 @@ impl<'a> Batch<'a> {
 
     #[inline]
     fn end(&mut self, kind: Kind) -> Header {
-        let header = Header { kind, id: self.id, len: self.buf.len() - self.len - HEADER };
+        let header = Header { kind, id: 0, len: self.buf.len() - self.len - HEADER };
         self.buf[self.len..][..HEADER].copy_from_slice(&header.encode());
         self.len = self.buf.len();
         header
@@ -81,8 +89,11 @@ impl<'a> Batch<'a> {
 impl Drop for Batch<'_> {
     fn drop(&mut self) {
         self.buf.truncate(self.len);
-        if let Some(slot) = self.slot.take() {
-            slot.send(std::mem::take(&mut self.buf).freeze());
-        }
+        let frames = std::mem::take(&mut self.buf).freeze();
+        // The writer keeps an error for the next batch.
+        let _ = match self.vacancy.take() {
+            Some(vacancy) => vacancy.send(frames),
+            None => self.writer.join(frames),
+        };
     }
 }

@@ -9,18 +9,19 @@ use std::time::Duration;
 use futures_core::Stream;
 use futures_util::stream;
 use serde::Serialize;
+use tokio::sync::watch;
 use tokio::task::{coop, yield_now};
 use tokio::time::{Instant, timeout_at};
 
 use super::batch::Batch;
-use super::sink::Sink;
 use crate::error::CallError;
+use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::node_state::{Load, NodeState, OpenSubscription, SMALL_BATCH_BYTES};
 use crate::payload::cbor::Arrays;
 use crate::peer::pipeline::intercept::Failure;
 use crate::util::tasks::{BoxFuture, TURN, after_ready_tasks};
 use crate::wire::frame::PIECE;
-use crate::wire::items::{Abort, HEADER, Kind};
+use crate::wire::items::{Frame, HEADER, Kind};
 
 /// Returns how the items have ended, or else the error that is still to be sent.
 pub(crate) type Handling = BoxFuture<'static, Result<Result<(), Failure>, CallError>>;
@@ -36,12 +37,13 @@ const READY_WITHIN: Duration = Duration::from_micros(20);
 const ITEMS_PER_CLOCK: u32 = 16;
 
 /// The sending side of one subscription.
-#[derive(Clone)]
 pub(crate) struct Out {
     pub(crate) node: Arc<NodeState>,
-    sink: Sink,
+    writer: FrameWriter,
     /// The cost of all items so far.
     used: u64,
+    /// The cost up to which the subscriber takes items, if it counts them. Others rely on their stream's flow control.
+    credit: Option<watch::Receiver<u64>>,
     arrays: Arrays,
     /// The length of the last batch. The next one is likely to be the same.
     batch_len: usize,
@@ -61,12 +63,22 @@ pub(crate) struct Out {
 /// The shutdown has ended a subscription before its stream did.
 struct Interrupted;
 
+/// Whether a [`Handling`] that has `ended` so was [`Interrupted`].
+pub(crate) fn is_interrupted(ended: &Result<Result<(), Failure>, CallError>) -> bool {
+    *ended == Ok(Err(Failure::from(&CallError::ShuttingDown)))
+}
+
 impl Out {
-    pub(crate) fn new(node: &Arc<NodeState>, sink: Sink, arrays: Arrays) -> Self {
+    pub(crate) fn new(
+        writer: FrameWriter,
+        arrays: Arrays,
+        credit: Option<watch::Receiver<u64>>,
+    ) -> Self {
         Self {
-            node: Arc::clone(node),
-            sink,
+            node: Arc::clone(writer.node.public()),
+            writer,
             used: 0,
+            credit,
             arrays,
             batch_len: 0,
             is_pending: false,
@@ -86,7 +98,6 @@ impl Out {
         finite: bool,
     ) -> Result<(), Failure> {
         let open = OpenSubscription::new(&self.node, finite);
-        let _finite = self.sink.legacy().filter(|_| finite).map(|shared| shared.finite.upgrade());
         let shutting_down = self.node.shutting_down();
         let mut stop = pin!(async { if finite { pending().await } else { shutting_down.await } });
         let served = async {
@@ -99,7 +110,7 @@ impl Out {
                 Ok(items) => self.forward(pin!(items), split, stop).await?,
                 Err(error) => {
                     self.outcome = Err(Failure::APPLICATION);
-                    if let Some(mut batch) = Batch::new(&self.sink, 0).await {
+                    if let Some(mut batch) = Batch::new(&self.writer, 0).await {
                         self.node.as_origin(|| batch.push_value(Kind::Error, &error, self.arrays));
                     }
                 }
@@ -108,10 +119,6 @@ impl Out {
         };
         if served.await.is_err() {
             open.interrupt();
-            // Otherwise the byte stream ends now, which every release takes for a lost connection.
-            if self.sink.legacy().is_some_and(|shared| shared.finite.strong_count() > 1) {
-                self.send_abort(&Abort::Interrupted).await;
-            }
             return Err(Failure::from(&CallError::ShuttingDown));
         }
         self.outcome
@@ -123,7 +130,8 @@ impl Out {
         split: impl Fn(S::Item) -> Result<T, E> + Copy,
         mut stop: Pin<&mut impl Future<Output = ()>>,
     ) -> Result<(), Interrupted> {
-        self.sink.accept().await;
+        // If this fails, so does the first batch.
+        let _ = self.writer.send(Frame::encode(Kind::Accepted, &[])).await;
         // Lets that leave first, because the first item may take long to compute.
         after_ready_tasks().await;
         loop {
@@ -192,8 +200,17 @@ impl Out {
     /// Waits until flow control permits another item. A pending stream may be making one, and may hold the application's locks
     /// until it is polled again. So that item is permitted in any case.
     async fn ready(&mut self) {
-        if !self.is_pending {
-            self.sink.ready(self.used, self.batch_len).await;
+        if self.is_pending {
+            return;
+        }
+        if let Some(credit) = &mut self.credit
+            && credit.wait_for(|credit| *credit > self.used).await.is_err()
+        {
+            // The subscription is cancelled, and its task is being aborted.
+            pending().await
+        }
+        if !self.writer.may_join(self.batch_len) {
+            drop(self.writer.vacancy().await);
         }
     }
 
@@ -236,15 +253,15 @@ impl Out {
     ) -> bool {
         let load = self.load();
         let has_waited = self.node.feed_turns.wait(load, self.batch_len).await;
-        let max_len = self.sink.batch_limit(self.batch_len);
+        let max_len = Batch::max_len(&self.writer, self.batch_len);
         let capacity = if max_len > SMALL_BATCH_BYTES { self.batch_len } else { 0 };
-        let Some(mut batch) = Batch::new(&self.sink, capacity).await else {
+        let Some(mut batch) = Batch::new(&self.writer, capacity).await else {
             return false;
         };
         self.is_pending = false;
         let begun = Instant::now();
         let mut resumed = begun;
-        let limit = self.sink.legacy().map_or(limit, |shared| limit.min(*shared.granted.borrow()));
+        let limit = self.credit.as_ref().map_or(limit, |credit| limit.min(*credit.borrow()));
         for count in 1.. {
             let header = match next.map(&split) {
                 Some(Ok(item)) => batch.push_value(Kind::Item, &item, self.arrays),
@@ -304,12 +321,6 @@ impl Out {
             after_ready_tasks().await;
         }
         true
-    }
-
-    pub(crate) async fn send_abort(&self, abort: &Abort) {
-        if let Some(mut batch) = Batch::new(&self.sink, 0).await {
-            batch.push_abort(abort);
-        }
     }
 }
 

@@ -11,13 +11,11 @@ use std::sync::Arc;
 use dashmap::DashMap;
 use tokio::sync::oneshot;
 
-use super::client::Items;
 use super::outlet::{Handling, Out};
 use super::server::send_items;
-use crate::backend::Ends;
 use crate::error::CallError;
 use crate::messaging::rpc::stream::ByteStream;
-use crate::messaging::rpc::typed_stream::frames;
+use crate::messaging::rpc::typed_stream::frames::{self, FrameReader};
 use crate::payload::context::CallContext;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::{Peer, PeerCore};
@@ -45,35 +43,42 @@ pub(crate) async fn open(caller: &Peer, token: u64) -> Result<Option<ByteStream>
 }
 
 /// Lets `rest` send its items in a task, until the caller drops the stream.
-pub(crate) fn start(mut stream: ByteStream, rest: impl FnOnce(Out) -> Handling + Send + 'static) {
+pub(crate) fn start(stream: ByteStream, rest: impl FnOnce(Out) -> Handling + Send + 'static) {
     let caller = Arc::clone(&stream.peer().0);
     let drained = caller.node.public().subscriptions.hold();
-    let ends = stream.reader.ends();
     let codes = stream.extensions.codes();
-    let guard = stream.take_guard();
+    let stopped = Arc::clone(&stream.reader.monitor).sending_ended();
     let (_, writer) = frames::split(stream);
     caller.node.application.clone().spawn(async move {
         tokio::select! {
             biased;
             () = caller.inbound.over() => {}
             () = send_items(writer, codes, rest) => {}
-            Ends { sending: Err(_), .. } = ends => {}
+            () = stopped => {}
         }
-        drop((guard, drained));
+        drop(drained);
     });
+}
+
+/// Reads a stream that the server has pushed.
+pub(crate) fn receive(mut stream: ByteStream) -> FrameReader {
+    stream.reader.keep_unread();
+    let node = Arc::clone(&stream.peer().0.node);
+    let (reader, _) = frames::split(stream);
+    reader.zero_copy().of_subscription(&node)
 }
 
 /// The tokens of a node's gRPC calls in flight, each with its server.
 #[derive(Default)]
 pub(crate) struct Awaited(
-    DashMap<u64, (Arc<PeerCore>, oneshot::Sender<Items>), foldhash::fast::RandomState>,
+    DashMap<u64, (Arc<PeerCore>, oneshot::Sender<FrameReader>), foldhash::fast::RandomState>,
 );
 
 /// An entry in [`Awaited`]. Once it is dropped, the server's stream is refused, which cancels it.
 pub(crate) struct Expected {
     awaited: Arc<Awaited>,
     token: u64,
-    pub(crate) stream: oneshot::Receiver<Items>,
+    pub(crate) stream: oneshot::Receiver<FrameReader>,
 }
 
 impl Awaited {
@@ -84,7 +89,7 @@ impl Awaited {
     }
 
     /// Where the stream goes that the peer `from` has pushed under `token`, if it is expected.
-    pub(crate) fn take(&self, from: &PeerCore, token: u64) -> Option<oneshot::Sender<Items>> {
+    pub(crate) fn take(&self, from: &PeerCore, token: u64) -> Option<oneshot::Sender<FrameReader>> {
         let entry = self
             .0
             .remove_if(&token, |_, (server, _)| server.public_address() == from.public_address());

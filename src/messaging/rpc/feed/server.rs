@@ -8,8 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use super::outlet::{Handling, Out};
-use super::sink::Sink;
+use super::outlet::{Handling, Out, is_interrupted};
 use crate::error::CallError;
 use crate::messaging::rpc::stream::ByteStream;
 use crate::messaging::rpc::typed_stream::frames;
@@ -27,12 +26,14 @@ use crate::wire::items::{Frame, Kind};
 /// How long the last items of an interrupted subscription wait for a subscriber that has no room for them.
 const LAST_ITEMS_WAIT: Duration = Duration::from_secs(1);
 
-pub(crate) type FeedHandler = Box<dyn Fn(Peer, Bytes, Out) -> Handling + Send + Sync>;
+pub(crate) struct FeedHandler {
+    pub(crate) is_finite: bool,
+    pub(crate) handle: Box<dyn Fn(Peer, Bytes, Out) -> Handling + Send + Sync>,
+}
 
-pub(crate) async fn serve(mut stream: ByteStream, pipeline: &Pipeline, feeds: &Table<FeedHandler>) {
+pub(crate) async fn serve(stream: ByteStream, pipeline: &Pipeline, feeds: &Table<FeedHandler>) {
     let from = stream.peer().clone();
     let codes = stream.extensions.codes();
-    let _guard = stream.take_guard();
     let (mut reader, writer) = frames::split(stream);
     let first = poll_fn(|cx| reader.poll(cx)).await;
     let Ok(Some(Frame { kind: Kind::Subscribe, body, .. })) = first else { return };
@@ -41,7 +42,7 @@ pub(crate) async fn serve(mut stream: ByteStream, pipeline: &Pipeline, feeds: &T
     let request = body.slice_ref(fields.rest());
     drop(body);
     let handle = |out| {
-        let run = |entry: Arc<Entry<FeedHandler>>, from| (entry.handler)(from, request, out);
+        let run = |entry: Arc<Entry<FeedHandler>>, from| (entry.handler.handle)(from, request, out);
         let subject = (RequestKind::Feed, &*name);
         Box::pin(pipeline.serve(subject, from, || feeds.get(&name), run, |ended| *ended))
     };
@@ -58,9 +59,8 @@ pub(super) async fn send_items<F>(writer: FrameWriter, codes: Codes, handle: imp
 where
     F: Future<Output = Result<Result<(), Failure>, CallError>>,
 {
-    let out = Out::new(writer.node.public(), Sink::Own(writer.clone()), Arrays::Packed);
-    let ended = handle(out).await;
-    let is_interrupted = ended == Ok(Err(Failure::from(&CallError::ShuttingDown)));
+    let ended = handle(Out::new(writer.clone(), Arrays::Packed, None)).await;
+    let is_interrupted = is_interrupted(&ended);
     let last = ended.err().map(|error| error.into_abort().to_frame(codes));
     let hurry = async {
         writer.node.shutting_down().await;

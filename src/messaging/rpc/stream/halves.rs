@@ -8,41 +8,39 @@ use std::{fmt, io};
 
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::oneshot;
 use tokio::task::coop;
 
 use crate::backend::{BidiError, Ends, ReceiveHalf, SendHalf, StreamMonitor, Waiting};
 use crate::error::{AssociationError, CallError, Limit, StreamError};
-use crate::messaging::rpc::messages::keeping;
-use crate::peer::caller_link::{Guard, RawStream};
+use crate::peer::caller_link::RawStream;
 use crate::wire::bidi::{NO_HANDLER, NO_MEMORY, OWN_CODES, REFUSED, SHUTTING_DOWN, TOO_MANY};
 use crate::wire::frame::{CHUNK, PIECE};
 
-/// One direction of a stream. After its end it holds nothing of the connection, however long the application keeps it.
+/// Tells a handler's task when the application has dropped both halves, or has seen their ends.
+pub(super) type InUse = Arc<oneshot::Sender<()>>;
+
+/// One direction of a stream.
 enum Direction<H: ?Sized> {
-    Open { half: Box<H>, guard: Guard },
+    Open { half: Box<H>, _in_use: Option<InUse> },
     Ended(Result<(), BidiError>),
 }
 
-impl<H: ?Sized> Direction<H> {
-    fn take_guard(&mut self) -> Option<Guard> {
-        let Self::Open { guard, .. } = self else { return None };
-        Some(std::mem::replace(guard, Arc::new(())))
-    }
-}
-
-pub(super) fn split(raw: RawStream) -> (StreamReader, StreamWriter) {
-    let RawStream { send, receive, monitor, guard, .. } = raw;
-    let direction = Direction::Open { half: receive, guard: Arc::clone(&guard) };
-    let reader = StreamReader { direction, monitor: Arc::clone(&monitor) };
-    let direction = Direction::Open { half: send, guard };
-    (reader, StreamWriter { direction, monitor, verdict: None, finished: false })
+/// `in_use` is `None` if this side has opened the stream. Its `shutdown` then waits until a handler has accepted the stream.
+pub(super) fn split(raw: RawStream, in_use: Option<InUse>) -> (StreamReader, StreamWriter) {
+    let RawStream { send, receive, monitor, .. } = raw;
+    let verdict = in_use.is_none().then(|| Arc::clone(&monitor).verdict());
+    let sending = Direction::Open { half: send, _in_use: in_use.clone() };
+    let receiving = Direction::Open { half: receive, _in_use: in_use };
+    let writer = StreamWriter { direction: sending, verdict, finished: false };
+    (StreamReader { direction: receiving, monitor }, writer)
 }
 
 /// The read half of a [`ByteStream`](crate::ByteStream). Dropping it before the end of the stream tells the other side to stop
 /// sending.
 pub struct StreamReader {
     direction: Direction<dyn ReceiveHalf>,
-    monitor: Arc<dyn StreamMonitor>,
+    pub(crate) monitor: Arc<dyn StreamMonitor>,
 }
 
 impl fmt::Debug for StreamReader {
@@ -65,10 +63,6 @@ impl StreamReader {
             Direction::Ended(Err(BidiError::Reset(NO_MEMORY))) => Limit::TotalMemory,
             _ => Limit::PeerStreams,
         }
-    }
-
-    pub(super) fn take_guard(&mut self) -> Option<Guard> {
-        self.direction.take_guard()
     }
 
     /// See [`ReceiveHalf::keep_unread`].
@@ -129,7 +123,6 @@ impl AsyncRead for StreamReader {
 /// `shutdown` that has begun, the other side may still receive every byte.
 pub struct StreamWriter {
     direction: Direction<dyn SendHalf>,
-    monitor: Arc<dyn StreamMonitor>,
     /// If this side has opened the stream: whether a handler has accepted it.
     verdict: Option<Waiting<Result<(), BidiError>>>,
     finished: bool,
@@ -150,12 +143,10 @@ impl StreamWriter {
         }
     }
 
-    pub(super) fn take_guard(&mut self) -> Option<Guard> {
-        self.direction.take_guard()
-    }
-
-    pub(crate) fn monitor(&self) -> Arc<dyn StreamMonitor> {
-        Arc::clone(&self.monitor)
+    /// For a direction that no backend carries.
+    pub(crate) fn of(half: impl SendHalf) -> Self {
+        let direction = Direction::Open { half: Box::new(half) as _, _in_use: None };
+        Self { direction, verdict: None, finished: false }
     }
 
     /// Fails if an earlier write has.
@@ -164,11 +155,6 @@ impl StreamWriter {
             Direction::Ended(Err(error)) => Err(failed(error.clone())),
             _ => Ok(()),
         }
-    }
-
-    /// Makes `shutdown` wait until a handler has accepted the stream.
-    pub(super) fn await_verdict(&mut self) {
-        self.verdict = Some(Arc::clone(&self.monitor).verdict());
     }
 
     /// As `write_all`, without a copy. The transport holds the memory of `bytes` until the last of them is delivered.
@@ -189,39 +175,26 @@ impl StreamWriter {
     }
 
     /// Writes up to `len` bytes. `take` returns as many of them as there is capacity for.
-    fn poll_piece<B: AsRef<[u8]> + Send + 'static>(
+    fn poll_piece(
         &mut self,
         cx: &mut Context<'_>,
         len: usize,
-        take: impl FnOnce(usize) -> B,
+        take: impl FnOnce(usize) -> Bytes,
     ) -> Poll<io::Result<usize>> {
         let budget = ready!(coop::poll_proceed(cx));
-        let written = match (self.finished, len) {
-            (true, _) => Err(io::ErrorKind::BrokenPipe.into()),
-            (false, 0) => Ok(0),
-            (false, _) => ready!(self.poll_send(cx, len, take)).map_err(|error| {
-                self.direction = Direction::Ended(Err(error.clone()));
-                failed(error)
-            }),
+        let written = match &mut self.direction {
+            _ if self.finished => Err(io::ErrorKind::BrokenPipe.into()),
+            Direction::Open { half, .. } if len > 0 => {
+                ready!(poll_send(&mut **half, cx, len, take)).map_err(|error| {
+                    self.direction = Direction::Ended(Err(error.clone()));
+                    failed(error)
+                })
+            }
+            Direction::Ended(Err(error)) if len > 0 => Err(failed(error.clone())),
+            _ => Ok(0),
         };
         budget.made_progress();
         Poll::Ready(written)
-    }
-
-    fn poll_send<B: AsRef<[u8]> + Send + 'static>(
-        &mut self,
-        cx: &mut Context<'_>,
-        len: usize,
-        take: impl FnOnce(usize) -> B,
-    ) -> Poll<Result<usize, BidiError>> {
-        let (half, guard) = match &mut self.direction {
-            Direction::Open { half, guard } => (half, guard),
-            Direction::Ended(end) => return Poll::Ready(end.clone().map(|()| 0)),
-        };
-        let len = ready!(half.poll_capacity(cx))?.min(len).min(PIECE);
-        let mut piece = keeping(take(len), Arc::clone(guard));
-        ready!(half.poll_write(cx, &mut piece))?;
-        Poll::Ready(Ok(len - piece.len()))
     }
 
     fn poll_finish(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BidiError>> {
@@ -244,7 +217,7 @@ impl AsyncWrite for StreamWriter {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.poll_piece(cx, buf.len().min(CHUNK), |len| Box::<[u8]>::from(&buf[..len]))
+        self.poll_piece(cx, buf.len().min(CHUNK), |len| Bytes::copy_from_slice(&buf[..len]))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -258,6 +231,18 @@ impl AsyncWrite for StreamWriter {
         budget.made_progress();
         Poll::Ready(end.map_err(failed))
     }
+}
+
+fn poll_send(
+    half: &mut dyn SendHalf,
+    cx: &mut Context<'_>,
+    len: usize,
+    take: impl FnOnce(usize) -> Bytes,
+) -> Poll<Result<usize, BidiError>> {
+    let len = ready!(half.poll_capacity(cx))?.min(len).min(PIECE);
+    let mut piece = take(len);
+    ready!(half.poll_write(cx, &mut piece))?;
+    Poll::Ready(Ok(len - piece.len()))
 }
 
 /// What an error of a read or write means for a typed stream.

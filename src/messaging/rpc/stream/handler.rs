@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::ByteStream;
+use super::{ByteStream, InUse};
 use crate::error::CallError;
 use crate::peer::Peer;
 use crate::peer::caller_link::RawStream;
@@ -34,17 +34,18 @@ impl StreamHandler {
 /// A stream from the peer that waits for its verdict.
 pub(crate) struct Unaccepted {
     pub(super) raw: RawStream,
-    pub(super) name: Box<str>,
+    pub(super) in_use: InUse,
+    pub(crate) name: Box<str>,
     pub(super) from: Peer,
 }
 
 impl Unaccepted {
     pub(crate) fn accept(self) -> ByteStream {
         self.raw.monitor.send_verdict(Ok(()));
-        ByteStream::new(self.raw, self.name, self.from.for_handler())
+        ByteStream::new(self.raw, Some(self.in_use), self.name, self.from.for_handler())
     }
 
-    pub(super) fn refuse(self, error: &CallError) {
+    pub(crate) fn refuse(self, error: &CallError) {
         let code = match error {
             CallError::NoHandler => NO_HANDLER,
             CallError::ShuttingDown => SHUTTING_DOWN,

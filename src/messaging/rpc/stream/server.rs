@@ -5,16 +5,17 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::Instrument;
 
-use super::ByteStream;
 use super::handler::Unaccepted;
+use super::{ByteStream, Owner};
 use crate::backend::{BackendLink, BidiError, Ends, SendHalf, StreamMonitor, Traffic};
 use crate::error::CallError;
 use crate::messaging::rpc::messages::receive;
 use crate::node_state::decisions::log_decision;
+use crate::node_state::memory::Charge;
 use crate::peer::PeerCore;
 use crate::peer::caller_link::RawStream;
 use crate::peer::inbound::Fault;
@@ -41,11 +42,14 @@ const CLEAN_UP: Duration = Duration::from_secs(1);
 
 /// A stream from the peer whose first message was read.
 pub(crate) struct Arrived<L> {
-    stream: Unaccepted,
-    incoming: Incoming<L>,
+    pub(crate) stream: Unaccepted,
+    incoming: Incoming,
+    owner: Owner,
+    link: L,
     /// Closes when the application has dropped the stream.
-    dropped: mpsc::Receiver<()>,
-    overloaded: bool,
+    dropped: oneshot::Receiver<()>,
+    /// For the stream and its handler's task.
+    charge: Option<Charge>,
 }
 
 impl<L: BackendLink> Arrived<L> {
@@ -61,48 +65,30 @@ impl<L: BackendLink> Arrived<L> {
         let fields = receive(&mut arriving, (len <= MAX_OPENING).then_some(len)?).await.ok()?;
         let (name, extensions) = read_opening(&fields)?;
         let NegotiatedLink { peer, link, .. } = negotiated;
-        let (monitor, (open, dropped)) = (link.monitor(&out, &arriving), mpsc::channel(1));
-        // A subscriber sends nothing after its request.
-        let window = if name == FEED_STREAM { 0 } else { INITIAL_WINDOW };
-        // A peer without verdicts would not notice a refusal.
-        let charge = link.has_flow_stream().then(|| peer.memory.admit_stream(window));
-        let overloaded = matches!(charge, Some(None));
+        let monitor = link.monitor(&out, &arriving);
         let raw = RawStream {
             send: Box::new(out),
             receive: Box::new(arriving),
             monitor: Arc::clone(&monitor),
-            guard: Arc::new((open, charge, negotiated.users.subscribe())),
             extensions: negotiated.extensions,
         };
-        let stream = Unaccepted {
-            raw,
-            name: name.into(),
-            from: negotiated.sender().with_opening(extensions),
-        };
+        let owner = Owner::new(&raw, negotiated.users.subscribe());
+        let (in_use, dropped) = oneshot::channel();
+        let from = negotiated.sender().with_opening(extensions);
+        let stream = Unaccepted { raw, in_use: Arc::new(in_use), name: name.into(), from };
+        // A subscription runs beyond `max_streams`, and its subscriber sends nothing after the request.
+        let (tier, window) =
+            if name == FEED_STREAM { (Tier::Spare, 0) } else { (tier, INITIAL_WINDOW) };
         let incoming = Incoming {
             peer: Arc::clone(peer),
-            link: link.clone(),
             monitor,
             name: name.into(),
             tier,
             opener_retries: false,
             own_streams: negotiated.extensions.own_streams,
         };
-        Some(Self { stream, incoming, dropped, overloaded })
-    }
-
-    pub(crate) fn name(&self) -> &str {
-        &self.stream.name
-    }
-
-    pub(crate) fn refuse(self, error: &CallError) {
-        self.stream.refuse(error);
-    }
-
-    /// Lets a subscription run beyond `max_streams`.
-    pub(crate) fn without_limit(mut self) -> Self {
-        self.incoming.tier = Tier::Spare;
-        self
+        let charge = peer.memory.admit_stream(window);
+        Some(Self { stream, incoming, owner, link: link.clone(), dropped, charge })
     }
 
     /// For an upload or a duplex stream, whose opener tries again if memory is short. It runs or is refused at once in that
@@ -114,7 +100,9 @@ impl<L: BackendLink> Arrived<L> {
 
     /// Accepts a stream that this node has asked for, and that no handler serves.
     pub(crate) fn accept_as_own(self) -> ByteStream {
-        self.incoming.limits().track(&self.incoming.monitor);
+        let unfinished = self.incoming.limits().unfinished.subscribe();
+        let guard = (self.owner, self.charge, unfinished);
+        self.incoming.peer.node.runtime.spawn(Owner::new(&self.stream.raw, guard).run());
         self.stream.accept()
     }
 
@@ -124,35 +112,27 @@ impl<L: BackendLink> Arrived<L> {
         self,
         handle: impl FnOnce(Unaccepted) -> F + Send + 'static,
     ) {
-        let Self { stream, incoming, mut dropped, overloaded } = self;
-        if overloaded {
+        let Self { stream, incoming, owner, link, dropped, charge } = self;
+        // A peer without verdicts would not notice a refusal.
+        if charge.is_none() && link.has_flow_stream() {
             return stream.refuse_for_memory();
         }
         let unfinished = incoming.limits().unfinished.subscribe();
         let application = incoming.peer.node.application.clone();
         let task = async move {
             let run = async {
-                let Some(permit) = Box::pin(incoming.admit()).await else {
-                    log_decision!(
-                        peer = %incoming.peer.address,
-                        name = incoming.name,
-                        state = incoming.limits().accepted.describe(incoming.tier, None),
-                        "refusing a stream that has got no handler"
-                    );
-                    if incoming.peer.memory.has_many_streams() {
-                        return stream.refuse_for_memory();
-                    }
-                    return stream.refuse(&CallError::TooMany);
+                let Some(permit) = Box::pin(incoming.admit(&link)).await else {
+                    return incoming.refuse(stream);
                 };
                 let handling = async {
                     nesting::serve(incoming.tier, Box::pin(handle(stream))).await;
-                    // The handler may have passed the stream on.
-                    dropped.recv().await;
+                    Box::pin(incoming.passed_on(dropped)).await;
                 };
+                let supervising = incoming.supervise(owner, link, permit, unfinished);
                 tokio::select! {
                     biased;
                     () = handling => {}
-                    () = incoming.supervise(permit, unfinished) => {}
+                    () = supervising => {}
                 }
             };
             tokio::select! {
@@ -160,16 +140,15 @@ impl<L: BackendLink> Arrived<L> {
                 () = incoming.peer.inbound.over() => {}
                 () = run => {}
             }
-            // The stream's memory is free now.
+            drop(charge);
             incoming.update_limit();
         };
         application.spawn(task.in_current_span());
     }
 }
 
-struct Incoming<L> {
+struct Incoming {
     peer: Arc<PeerCore>,
-    link: L,
     monitor: Arc<dyn StreamMonitor>,
     name: String,
     tier: Tier,
@@ -178,7 +157,7 @@ struct Incoming<L> {
     own_streams: bool,
 }
 
-impl<L: BackendLink> Incoming<L> {
+impl Incoming {
     fn limits(&self) -> &StreamLimits {
         &self.peer.limits().streams
     }
@@ -195,14 +174,18 @@ impl<L: BackendLink> Incoming<L> {
         limit
     }
 
-    fn report(&self, error: String) {
-        self.peer.report(Fault::Stream { name: self.name.clone(), error });
+    fn report(&self, error: &str) {
+        self.peer.report(Fault::Stream { name: self.name.clone(), error: error.into() });
     }
 
     /// Waits for a handler's permit. `None` if the stream is to be refused.
-    async fn admit(&self) -> Option<Permit> {
+    async fn admit(&self, link: &impl BackendLink) -> Option<Permit> {
         let limits = self.limits();
         let is_lowered = self.update_limit() < self.peer.node.config.max_streams;
+        if is_lowered && limits.detached.try_acquire(Tier::OUTERMOST).is_none() {
+            // Abandoned handlers must not keep the memory from new streams.
+            limits.evict.notify_one();
+        }
         let tier = if is_lowered && self.opener_retries { Tier::Spare } else { self.tier };
         if let Some(permit) = limits.accepted.try_acquire(tier) {
             return Some(permit);
@@ -213,28 +196,21 @@ impl<L: BackendLink> Incoming<L> {
             state = limits.accepted.describe(tier, None),
             "holding back an incoming stream"
         );
-        let _queued = limits.queue.subscribe();
-        limits.contended.notify_waiters();
-        let stalled = async {
-            let mut granted = None;
-            while granted.replace(limits.accepted.granted()) != granted {
-                sleep(DEFAULT_TIMEOUT).await;
-            }
-        };
+        let stalled = standstill(|| limits.accepted.granted());
         let cancelled = async { Arc::clone(&self.monitor).ends().await.receiving };
         // A peer without verdicts takes the stream for delivered, and would not notice a refusal.
-        let notices = self.link.has_flow_stream();
+        let notices = link.has_flow_stream();
         tokio::select! {
             biased;
             permit = limits.accepted.acquire(tier) => Some(permit),
             () = stalled, if notices => None,
             Err(_) = cancelled => None,
-            _ = self.link.closed() => {
+            _ = link.closed() => {
                 if notices {
                     return None;
                 }
                 let Some(_waiting) = limits.detached.try_acquire(Tier::OUTERMOST) else {
-                    self.report("stream dropped: too many are waiting for a handler".into());
+                    self.report("stream dropped: too many are waiting for a handler");
                     return None;
                 };
                 Some(limits.accepted.acquire(tier).await)
@@ -242,83 +218,104 @@ impl<L: BackendLink> Incoming<L> {
         }
     }
 
-    /// Holds the handler's permit for as long as its stream needs it. Returns when the handler is to be cancelled.
-    async fn supervise(&self, permit: Permit, unfinished: watch::Receiver<()>) {
-        let (limits, begun) = (self.limits(), Instant::now());
-        self.needed_elsewhere().await;
-        let Ends { sending, receiving } = Arc::clone(&self.monitor).ends().await;
-        let complete = receiving.is_ok();
-        let _unfinished = complete.then_some(unfinished);
-        let mut _permit = permit;
+    fn refuse(&self, stream: Unaccepted) {
+        log_decision!(
+            peer = %self.peer.address,
+            name = self.name,
+            state = self.limits().accepted.describe(self.tier, None),
+            "refusing a stream that has got no handler"
+        );
+        match self.peer.memory.has_many_streams() {
+            true => stream.refuse_for_memory(),
+            false => stream.refuse(&CallError::TooMany),
+        }
+    }
+
+    /// A handler that has returned may have passed its stream on. Waits until that is `dropped` or has ended. If the peer was told
+    /// that all has arrived, also waits for as long as somebody reads that, so that a shutdown does not lose it.
+    async fn passed_on(&self, dropped: oneshot::Receiver<()>) {
+        let unused = async {
+            if Arc::clone(&self.monitor).ends().await.receiving.is_ok() {
+                standstill(|| self.monitor.unread() as u64).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = dropped => {}
+            () = unused => {}
+        }
+    }
+
+    /// Runs the stream's `owner`, and holds the handler's permit for as long as the peer may wait for the handler. Returns when
+    /// the handler is to be cancelled.
+    async fn supervise(
+        &self,
+        owner: Owner,
+        link: impl BackendLink,
+        mut _permit: Permit,
+        unfinished: watch::Receiver<()>,
+    ) {
+        let begun = Instant::now();
+        let Ends { sending, receiving } = owner.run().await;
+        let is_complete = receiving.is_ok();
+        let _unfinished = is_complete.then_some(unfinished);
         if let (Err(BidiError::Reset(_)), Ok(())) | (_, Err(BidiError::Reset(_))) =
             (sending, receiving)
         {
-            if complete {
-                sleep_until(begun + BUSY).await;
-                if self.monitor.unread() > UNREAD {
-                    self.read_out().await;
-                    sleep(BUSY).await;
-                }
-            }
-            _permit = self.detach().await;
-            return self.evicted(complete).await;
+            drop(link);
+            return Box::pin(self.abandoned(_permit, is_complete.then_some(begun))).await;
         }
         // The next connection needs the permit. Handlers of ended connections have a limit of their own, because a peer may
         // connect again and again.
-        self.link.closed().await;
-        match limits.disconnected.try_acquire(Tier::OUTERMOST) {
+        Box::pin(async move { link.closed().await }).await;
+        match self.limits().disconnected.try_acquire(Tier::OUTERMOST) {
             Some(other) => _permit = other,
-            None if complete => {}
-            None => {
-                return self.report("handler cancelled: its connection ended".into());
-            }
+            None if is_complete => {}
+            None => return self.report("handler cancelled: its connection ended"),
         }
         pending().await
     }
 
-    /// Waits until another stream, the next connection or a shutdown wants the handler's permit.
-    async fn needed_elsewhere(&self) {
-        let contended = self.limits().contended.notified();
-        if self.limits().queue.is_closed() {
-            tokio::select! {
-                biased;
-                () = contended => {}
-                () = self.peer.node.shutting_down() => {}
-                _ = self.link.closed() => {}
+    /// Supervises a handler whose stream the peer has left. `upload` is when it began, if that stream has arrived whole.
+    async fn abandoned(&self, permit: Permit, upload: Option<Instant>) {
+        let limits = self.limits();
+        if let Some(begun) = upload {
+            sleep_until(begun + BUSY).await;
+            while self.monitor.unread() > UNREAD {
+                sleep(BUSY).await;
             }
         }
-    }
-
-    async fn read_out(&self) {
-        while self.monitor.unread() > UNREAD {
-            sleep(BUSY / 10).await;
-        }
-    }
-
-    async fn detach(&self) -> Permit {
-        let limits = self.limits();
-        loop {
-            if let Some(permit) = limits.detached.try_acquire(Tier::OUTERMOST) {
-                return permit;
+        let _detached = loop {
+            if let Some(detached) = limits.detached.try_acquire(Tier::OUTERMOST) {
+                break detached;
             }
             limits.evict.notify_one();
-            if let Ok(permit) = timeout(BUSY, limits.detached.acquire(Tier::OUTERMOST)).await {
-                return permit;
+            if let Ok(detached) = timeout(BUSY, limits.detached.acquire(Tier::OUTERMOST)).await {
+                break detached;
             }
-        }
-    }
-
-    async fn evicted(&self, complete: bool) {
-        if complete {
+        };
+        drop(permit);
+        if upload.is_some() {
             sleep(IDLE).await;
         }
         tokio::select! {
             biased;
-            () = self.limits().evict.notified() => {
-                self.report("handler cancelled: too many are still running after the peer closed \
-                    their streams; await `ByteStream::closed`".into());
-            }
-            () = self.peer.node.shutting_down(), if !complete => sleep(CLEAN_UP).await,
+            () = limits.evict.notified() => self.report(
+                "handler cancelled: too many are still running after the peer closed \
+                their streams; await `ByteStream::closed`",
+            ),
+            () = self.peer.node.shutting_down(), if upload.is_none() => sleep(CLEAN_UP).await,
+        }
+    }
+}
+
+/// Waits until `progress` has stayed the same for [`DEFAULT_TIMEOUT`].
+async fn standstill(progress: impl Fn() -> u64) {
+    loop {
+        let before = progress();
+        sleep(DEFAULT_TIMEOUT).await;
+        if progress() == before {
+            return;
         }
     }
 }

@@ -14,22 +14,43 @@ use super::writer::FrameWriter;
 use crate::error::{AssociationError, CallError, Limit, StreamError};
 use crate::messaging::rpc::stream::{Buffered, ByteStream, call_error};
 use crate::messaging::rpc::zero_copy;
+use crate::node_state::NodeState;
 use crate::node_state::memory::{Charge, Class, PeerMemory};
 use crate::util::sync::Mutex;
 use crate::util::tasks::BoxFuture;
 use crate::wire::MAX_FRAME;
 use crate::wire::frame::CHUNK;
-use crate::wire::items::{Frame, Run};
+use crate::wire::items::{Frame, Kind, Run};
 
 pub(crate) struct FrameReader {
     pub(crate) run: Run,
+    source: Box<dyn Source>,
+    /// Set for a subscription, whose last frame says how it has ended.
+    subscriber: Option<Arc<NodeState>>,
+    /// Dropped with the reader.
+    pub(crate) open: Option<oneshot::Sender<()>>,
+}
+
+/// Where the frames of one stream come from.
+pub(crate) trait Source: Send + Sync {
+    /// `None` if the peer has finished.
+    fn poll_run(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Run>, CallError>>;
+
+    /// See [`StreamReader::limit`](crate::StreamReader::limit).
+    fn limit(&self) -> Limit {
+        Limit::PeerStreams
+    }
+
+    /// See [`FrameReader::zero_copy`].
+    fn avoid_copies(&mut self) {}
+}
+
+/// Parses a byte stream.
+struct Parser {
     /// The mutex only makes it `Sync`.
     reading: Mutex<Reading>,
     intake: Arc<Intake>,
-    /// See [`StreamReader::limit`](crate::StreamReader::limit).
-    pub(crate) limit: Limit,
-    /// Dropped with the reader.
-    pub(crate) open: Option<oneshot::Sender<()>>,
+    limit: Limit,
 }
 
 /// Yields the reader too, unless the node's runtime has dropped it.
@@ -91,25 +112,14 @@ pub(crate) fn split(stream: ByteStream) -> (FrameReader, FrameWriter) {
         is_zero_copy: false.into(),
     });
     let (reader, writer) = stream.into_split();
-    let reader = Buffered::new(reader);
-    let reading = Mutex::new(Arc::clone(&intake).read(Some(reader)));
-    let reader =
-        FrameReader { run: Run::default(), reading, intake, limit: Limit::PeerStreams, open: None };
-    (reader, FrameWriter::new(Some(writer), &peer))
+    let mut writer = FrameWriter::new(Some(writer), &peer);
+    writer.monitor = Some(Arc::clone(&reader.monitor));
+    let reading = Mutex::new(Arc::clone(&intake).read(Some(Buffered::new(reader))));
+    (FrameReader::new(Parser { reading, intake, limit: Limit::PeerStreams }), writer)
 }
 
-impl FrameReader {
-    /// From now on, an item may have [more](Frame::more) than one slice.
-    pub(crate) fn zero_copy(self) -> Self {
-        self.intake.is_zero_copy.store(true, Relaxed);
-        self
-    }
-
-    /// `None` if the peer has finished.
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Frame>, CallError>> {
-        if let Some(frame) = self.run.next() {
-            return Poll::Ready(Ok(Some(frame)));
-        }
+impl Source for Parser {
+    fn poll_run(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Run>, CallError>> {
         let reading = self.reading.get_mut();
         let mut polled = reading.as_mut().poll(cx);
         if self.intake.is_leasing.swap(false, Relaxed) && polled.is_pending() {
@@ -121,7 +131,61 @@ impl FrameReader {
             self.limit = reader.reader.limit();
         }
         *reading = Arc::clone(&self.intake).read(reader);
-        self.run = run.map_err(call_error)?.unwrap_or_default();
-        Poll::Ready(Ok(self.run.next()))
+        Poll::Ready(run.map_err(call_error))
     }
+
+    fn limit(&self) -> Limit {
+        self.limit
+    }
+
+    fn avoid_copies(&mut self) {
+        self.intake.is_zero_copy.store(true, Relaxed);
+    }
+}
+
+impl FrameReader {
+    pub(crate) fn new(source: impl Source + 'static) -> Self {
+        Self { run: Run::default(), source: Box::new(source), subscriber: None, open: None }
+    }
+
+    /// From now on, an item may have [more](Frame::more) than one slice.
+    pub(crate) fn zero_copy(mut self) -> Self {
+        self.source.avoid_copies();
+        self
+    }
+
+    /// Makes the frames end with [`Kind::End`], as those of the `node`'s subscriptions do.
+    pub(crate) fn of_subscription(mut self, node: &Arc<NodeState>) -> Self {
+        self.subscriber = Some(Arc::clone(node));
+        self
+    }
+
+    /// The limit that was reached, if it has failed with [`CallError::TooMany`].
+    pub(crate) fn limit(&self) -> Limit {
+        self.source.limit()
+    }
+
+    /// `None` if the peer has finished.
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Frame>, CallError>> {
+        let next = match self.run.next() {
+            Some(frame) => Ok(Some(frame)),
+            None => ready!(self.source.poll_run(cx)).map(|run| {
+                self.run = run.unwrap_or_default();
+                self.run.next()
+            }),
+        };
+        Poll::Ready(match (next, &self.subscriber) {
+            (Ok(Some(Frame { kind: Kind::End, .. })), Some(_)) => Ok(None),
+            (Ok(None) | Err(CallError::Cancelled), Some(node)) => Err(interruption(node)),
+            (next, _) => next,
+        })
+    }
+}
+
+/// Only the shutdown of one of the nodes ends a subscription without its last frame.
+fn interruption(subscriber: &NodeState) -> CallError {
+    CallError::ConnectionLost(match subscriber.is_running() || subscriber.parent.is_some() {
+        true => AssociationError::Goodbye,
+        false => AssociationError::ShuttingDown,
+    })
 }

@@ -34,7 +34,8 @@ pub(crate) struct FrameWriter {
     /// `None` once it has ended. Locked until a frame is written whole.
     writer: Arc<tokio::sync::Mutex<Option<StreamWriter>>>,
     background: Arc<Mutex<Background>>,
-    monitor: Option<Arc<dyn StreamMonitor>>,
+    /// `None` unless it has a byte stream of its own.
+    pub(crate) monitor: Option<Arc<dyn StreamMonitor>>,
     pub(crate) node: Arc<NodeState>,
 }
 
@@ -104,7 +105,7 @@ impl FrameWriter {
             memory: peer.memory.unsent_items.charge(0),
         };
         Self {
-            monitor: writer.as_ref().map(StreamWriter::monitor),
+            monitor: None,
             writer: Arc::new(writer.into()),
             background: Arc::new(Mutex::new(background)),
             node: Arc::clone(&peer.node),

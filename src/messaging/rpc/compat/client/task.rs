@@ -5,25 +5,22 @@ use std::future::pending;
 use std::io;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncWriteExt, BufWriter};
 use tokio::sync::{mpsc, watch};
 
-use super::Table;
+use super::{Opened, Table};
 use crate::error::{AssociationError, CallError, StreamError};
-use crate::messaging::rpc::feed::legacy::{GRPC_STREAM, STREAM};
+use crate::messaging::rpc::compat::{GRPC_STREAM, STREAM};
 use crate::messaging::rpc::stream::Buffered;
-use crate::messaging::rpc::zero_copy;
 use crate::node_state::OpenSubscription;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::util::sync::Mutex;
-use crate::util::tasks::{after, has_passed};
+use crate::util::tasks::after;
 use crate::wire::MAX_FRAME;
 use crate::wire::bidi::Tier;
-use crate::wire::codec::put_bytes;
-use crate::wire::items::{Abort, Frame, Kind, Run, breach};
+use crate::wire::items::{Frame, Kind, Run, breach};
 
 /// Ends all subscriptions, at the latest when it is dropped with the runtime.
 pub(super) struct Ending(pub(super) Arc<Mutex<Table>>);
@@ -31,6 +28,7 @@ pub(super) struct Ending(pub(super) Arc<Mutex<Table>>);
 impl Ending {
     fn end(&self, error: CallError) {
         let mut table = self.0.lock();
+        let _ = table.opened.set(Err(error.clone()));
         table.ended.get_or_insert(error);
         table.open.clear();
     }
@@ -60,24 +58,6 @@ impl Ending {
                 return;
             }
         }
-    }
-
-    /// The frame for a request. `None` if the subscription is cancelled or past its deadline, or ends now because the peer would lose its context.
-    fn request(&self, id: u64, request: Bytes, services: bool) -> Option<Frame> {
-        let mut table = self.0.lock();
-        let entry =
-            table.open.get_mut(&id).filter(|entry| !has_passed(entry.context.deadline()))?;
-        let Some(context) = std::mem::take(&mut entry.context).encode(services) else {
-            let _ = entry.runs.send(Run::of(&Abort::Unsupported));
-            return None;
-        };
-        if context.is_empty() {
-            return Some(Frame::new(Kind::Subscribe, id, request));
-        }
-        let mut body = BytesMut::new();
-        put_bytes(&mut body, &context);
-        body.extend_from_slice(&request);
-        Some(Frame::new(Kind::SubscribeWithContext, id, body.freeze()))
     }
 
     fn deliver(&self, run: Run) -> io::Result<()> {
@@ -123,35 +103,24 @@ pub(super) async fn run(
     let (name, tier) =
         if is_grpc { (GRPC_STREAM, Tier::Reserved) } else { (STREAM, Tier::OUTERMOST) };
     let mut shutting_down = std::pin::pin!(peer.0.node.shutting_down());
-    let (services, (reader, writer)) = loop {
-        let opened = tokio::select! {
-            biased;
-            opened = peer.open_with(name, CallContext::new(), tier, after(DEFAULT_TIMEOUT)) => opened,
-            () = &mut shutting_down, if !is_grpc => Err(StreamError::ShuttingDown),
-            reason = peer.0.disconnected(), if is_grpc => Err(StreamError::ConnectionLost(reason)),
-        };
-        match opened {
-            Ok(stream) => break (stream.extensions.services, stream.into_split()),
-            // Each subscription of a feed has its own deadline.
-            Err(StreamError::NotConnected(_)) if !is_grpc && !ending.0.lock().open.is_empty() => {}
-            Err(error) => return ending.end(call_error(&error.into())),
-        }
+    let opened = tokio::select! {
+        biased;
+        opened = peer.open_with(name, CallContext::new(), tier, after(DEFAULT_TIMEOUT)) => opened,
+        () = &mut shutting_down, if !is_grpc => Err(StreamError::ShuttingDown),
+        reason = peer.0.disconnected(), if is_grpc => Err(StreamError::ConnectionLost(reason)),
+    };
+    let (services, (reader, writer)) = match opened {
+        Ok(stream) => (stream.extensions.services, stream.into_split()),
+        Err(error) => return ending.end(call_error(&error.into())),
     };
     drop(continuing);
     let association = peer.0.status().associations;
-    let unsent = {
-        let mut table = ending.0.lock();
-        table.opened_on = Some(association);
-        std::mem::take(&mut table.unsent)
-    };
+    let _ = ending.0.lock().opened.set(Ok(Opened { association, services }));
     let (mut reader, mut writer) = (Buffered::new(reader), BufWriter::new(writer));
     let (reading_ends, mut reading_ended) = mpsc::channel::<()>(1);
     let reading = async {
         let _ends = reading_ends;
-        while let Some(run) = match is_grpc {
-            true => zero_copy::read(&mut reader, &peer.0.node.memory, |_| async {}).await?,
-            false => Run::read(&mut reader, MAX_FRAME).await?,
-        } {
+        while let Some(run) = Run::read(&mut reader, MAX_FRAME).await? {
             ending.deliver(run)?;
         }
         ending.end(CallError::ConnectionLost(AssociationError::Goodbye));
@@ -163,13 +132,6 @@ pub(super) async fn run(
         if peer.0.node.parent.is_some() { pending().await } else { ending.drain().await }
     };
     let writing = async {
-        peer.0.context_confirmed().await;
-        for (id, body) in unsent {
-            if let Some(frame) = ending.request(id, body, services) {
-                frame.write(&mut writer).await?;
-            }
-        }
-        writer.flush().await?;
         let mut drained = std::pin::pin!(drained);
         loop {
             let frame = tokio::select! {
@@ -180,16 +142,7 @@ pub(super) async fn run(
                 () = &mut drained => None,
             };
             let Some(frame) = frame else { break };
-            let frame = match frame.kind {
-                Kind::Subscribe => {
-                    peer.0.context_confirmed().await;
-                    ending.request(frame.id, frame.body, services)
-                }
-                _ => Some(frame),
-            };
-            if let Some(frame) = frame {
-                frame.write(&mut writer).await?;
-            }
+            frame.write(&mut writer).await?;
             if queue.is_empty() {
                 writer.flush().await?;
             }

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::error::CallError;
 use crate::messaging::rpc::feed::outlet::{Handling, Out};
 use crate::peer::Peer;
+use crate::peer::pipeline::intercept::Failure;
 use crate::util::sync::Mutex;
 use crate::util::tasks::run_unlocked;
 use crate::wire::address::Address;
@@ -130,13 +131,13 @@ impl Parked {
         caller: &Peer,
         request: &[u8],
         out: Out,
-    ) -> Result<(), CallError> {
+    ) -> Result<Result<(), Failure>, CallError> {
         let token = request.try_into().ok().map(u64::from_be_bytes);
         let taken = token.and_then(|token| self.take(caller.address(), token));
         let Entry { rest, _expiry, open, .. } = taken.ok_or(CallError::NoHandler)?;
         // From now on, the byte stream of the subscription counts.
         drop(open);
-        rest(out).await.map(drop)
+        rest(out).await
     }
 
     /// During a shutdown, waits until `caller` can have no further response to claim.

@@ -6,30 +6,25 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use tokio::io::{AsyncWriteExt, BufReader, BufWriter};
+use tokio::io::BufReader;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
+use super::multiplexer::{self, Queues, Share};
 use super::parked::Parked;
 use crate::error::CallError;
-use crate::messaging::rpc::feed::outlet::Out;
+use crate::messaging::rpc::feed::outlet::{Out, is_interrupted};
 use crate::messaging::rpc::feed::server::FeedHandler;
-use crate::messaging::rpc::feed::sink::{Multiplexed, Sink};
-use crate::messaging::rpc::stream::{ByteStream, StreamReader};
+use crate::messaging::rpc::stream::{ByteStream, StreamReader, StreamWriter};
+use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::payload::cbor::Arrays;
 use crate::peer::Peer;
 use crate::peer::pipeline::Pipeline;
 use crate::peer::pipeline::table::{Entry, RequestKind, Table};
 use crate::wire::codec::Fields;
 use crate::wire::context::MAX_ENCODED;
-use crate::wire::control::Extensions;
-use crate::wire::frame::PIECE;
+use crate::wire::control::{Codes, Extensions};
 use crate::wire::items::{Abort, Frame, Kind, MAX_REQUEST, MAX_SUBSCRIPTIONS, Run, WINDOW, breach};
-
-/// How many batches of frames may wait for the stream, for all subscriptions together.
-const QUEUE: usize = 16;
-/// A smaller batch is copied, because its buffer may be much larger.
-const LARGE_BATCH: usize = PIECE / 2;
 
 /// What the subscriptions on a byte stream are to.
 #[derive(Clone)]
@@ -40,105 +35,81 @@ pub(crate) enum Feeds {
 }
 
 impl Feeds {
+    /// Sends the items, and returns the frame that is still to follow. Each subscription of a finite feed holds a receiver of
+    /// `finite`.
     async fn serve(
         &self,
         name: &str,
         from: Peer,
         request: Bytes,
-        out: &Out,
-    ) -> Result<(), CallError> {
-        match self {
+        out: Out,
+        finite: watch::Sender<()>,
+    ) -> Option<Abort> {
+        let mut _finite = None;
+        let ended = match self {
             Self::Declared(pipeline, _) if !out.node.is_running() => {
                 Err(pipeline.reject(CallError::ShuttingDown))
             }
             Self::Declared(pipeline, feeds) => {
                 let run = |entry: Arc<Entry<FeedHandler>>, from| {
-                    (entry.handler)(from, request, out.clone())
+                    _finite = entry.handler.is_finite.then(|| finite.subscribe());
+                    (entry.handler.handle)(from, request, out)
                 };
                 let (subject, lookup) = ((RequestKind::Feed, name), || feeds.get(name));
-                pipeline.serve(subject, from, lookup, run, |ended| *ended).await.map(drop)
+                pipeline.serve(subject, from, lookup, run, |ended| *ended).await
             }
-            Self::Parked(parked) => parked.resume(&from, &request, out.clone()).await,
+            Self::Parked(parked) => parked.resume(&from, &request, out).await,
+        };
+        // Without a finite feed the byte stream ends now, which every release takes for a lost connection.
+        if is_interrupted(&ended) && !finite.is_closed() {
+            return Some(Abort::Interrupted);
         }
+        ended.err().map(CallError::into_abort)
     }
 }
 
 pub(crate) async fn serve(stream: ByteStream, feeds: Feeds) {
     let (from, extensions) = (stream.peer().clone(), stream.extensions);
-    let node = from.0.node.public();
     let (reader, writer) = stream.into_split();
-    let (mut reader, mut writer) = (BufReader::new(reader), BufWriter::new(writer));
-    let (frames, mut queue) = mpsc::channel::<Bytes>(QUEUE);
-    let (accepted, mut accepts) = mpsc::channel(QUEUE);
-    let weak_frames = frames.downgrade();
+    let (accepted, accepted_queue) = mpsc::unbounded_channel();
+    let (items, item_queue) = mpsc::unbounded_channel();
+    let weak_items = items.downgrade();
+    let queues = move || Some(Queues { accepted: accepted.clone(), items: weak_items.upgrade()? });
     let reading = async {
         // From the shutdown on, the queue ends with the last subscription.
         let open = async {
-            node.shutting_down().await;
+            from.0.node.public().shutting_down().await;
             if let Feeds::Parked(parked) = &feeds {
                 parked.drained(&from).await;
             }
-            drop(frames);
+            drop(items);
             pending().await
         };
         tokio::select! {
             biased;
-            read = dispatch(&mut reader, &from, &feeds, weak_frames, accepted, extensions) => read,
+            read = dispatch(BufReader::new(reader), &from, &feeds, queues, extensions) => read,
             never = open => never,
         }
     };
-    let writing = async {
-        let accept = |id| Frame::new(Kind::Accepted, id, Bytes::new());
-        loop {
-            let batch = tokio::select! {
-                biased;
-                Some(id) = accepts.recv() => {
-                    accept(id).write(&mut writer).await?;
-                    None
-                }
-                batch = queue.recv() => match batch {
-                    Some(batch) => Some(batch),
-                    None => break,
-                },
-            };
-            // The batch's own subscription may have been accepted after `accepts` was polled.
-            while let Ok(id) = accepts.try_recv() {
-                accept(id).write(&mut writer).await?;
-            }
-            let has_accepted = batch.is_none();
-            match batch.unwrap_or_default() {
-                large if large.len() >= LARGE_BATCH => {
-                    writer.flush().await?;
-                    writer.get_mut().write_owned(large).await?;
-                }
-                small => writer.write_all(&small).await?,
-            }
-            if has_accepted || queue.is_empty() {
-                writer.flush().await?;
-            }
-        }
-        writer.shutdown().await
-    };
+    let writing = multiplexer::write(writer, accepted_queue, item_queue);
     if let Err(error) = tokio::try_join!(reading, writing) {
         tracing::debug!(%error, "subscriptions have ended");
     }
 }
 
 async fn dispatch(
-    reader: &mut BufReader<StreamReader>,
+    mut reader: BufReader<StreamReader>,
     from: &Peer,
     feeds: &Feeds,
-    frames: mpsc::WeakSender<Bytes>,
-    accepted: mpsc::Sender<u64>,
+    queues: impl Fn() -> Option<Queues>,
     extensions: Extensions,
 ) -> io::Result<()> {
-    let node = from.0.node.public();
     let (mut tasks, mut open) = (JoinSet::new(), BTreeMap::new());
-    let finite = Arc::new(());
+    let finite = watch::Sender::default();
     let mut run = Run::default();
     loop {
         let Some(Frame { kind, id, mut body, .. }) = run.next() else {
-            let Some(next) = Run::read(reader, MAX_REQUEST + MAX_ENCODED + 3).await? else {
+            let Some(next) = Run::read(&mut reader, MAX_REQUEST + MAX_ENCODED + 3).await? else {
                 return Ok(());
             };
             run = next;
@@ -158,28 +129,24 @@ async fn dispatch(
                 };
                 let name = fields.text("").map_err(malformed)?;
                 // The end of the byte stream is on its way to the subscriber.
-                let Some(frames) = frames.upgrade() else { continue };
+                let Some(queues) = queues() else { continue };
+                let share = StreamWriter::of(Share::new(id, queues));
+                let writer = FrameWriter::new(Some(share), &from.0);
                 let (credit, granted) = watch::channel(WINDOW);
-                let shared = Multiplexed {
-                    id,
-                    frames,
-                    accepted: accepted.clone(),
-                    finite: Arc::downgrade(&finite),
-                    granted,
-                };
                 let arrays = if extensions.packed { Arrays::Packed } else { Arrays::Plain };
-                let out = Out::new(node, Sink::Legacy(shared), arrays);
+                let out = Out::new(writer.clone(), arrays, Some(granted));
                 let (from, name) = (from.clone().with_opening(context), name.to_owned());
-                let (request, feeds) = (body.slice_ref(fields.rest()), feeds.clone());
+                let request = body.slice_ref(fields.rest());
+                let (feeds, finite) = (feeds.clone(), finite.clone());
                 let task = tasks.spawn(async move {
-                    let served = feeds.serve(&name, from, request, &out).await;
-                    match served.map_err(CallError::into_abort) {
-                        Err(Abort::Refused(text)) if !extensions.services => {
-                            out.send_abort(&Abort::Failed(text)).await
+                    let abort = match feeds.serve(&name, from, request, out, finite).await {
+                        Some(Abort::Refused(text)) if !extensions.services => {
+                            Some(Abort::Failed(text))
                         }
-                        Err(abort) => out.send_abort(&abort).await,
-                        Ok(()) => {}
-                    }
+                        abort => abort,
+                    };
+                    let last = abort.map(|abort| abort.to_frame(Codes::Sentences));
+                    let _ = writer.finish(last.unwrap_or_default()).await;
                 });
                 open.insert(id, (task, credit));
             }

@@ -1,0 +1,31 @@
+//! [`Owner`]: holds what a byte stream has taken, until both directions have ended or the connection has.
+//!
+//! The application may keep its halves for any time, and need not poll them. So they hold no permit, no charge and no link: only the
+//! outcome, and the bytes that have arrived.
+
+use std::sync::Arc;
+
+use crate::backend::{Ends, StreamMonitor};
+use crate::peer::caller_link::RawStream;
+
+pub(super) struct Owner {
+    monitor: Arc<dyn StreamMonitor>,
+    _guard: Box<dyn Send + Sync>,
+}
+
+impl Owner {
+    pub(super) fn new(stream: &RawStream, guard: impl Send + Sync + 'static) -> Self {
+        Self { monitor: Arc::clone(&stream.monitor), _guard: Box::new(guard) }
+    }
+
+    /// Waits for the end of the stream, and gives everything back. The task of its handler runs this, if it has one.
+    pub(super) async fn run(self) -> Ends {
+        Arc::clone(&self.monitor).ends().await
+    }
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        self.monitor.release();
+    }
+}
