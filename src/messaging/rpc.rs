@@ -5,5 +5,6 @@ pub(crate) mod compat;
 pub(crate) mod feed;
 pub(crate) mod messages;
 pub(crate) mod stream;
+pub(crate) mod subscriber;
 pub(crate) mod typed_stream;
 mod zero_copy;

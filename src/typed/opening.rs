@@ -17,10 +17,10 @@ use super::stream::Outflow;
 use super::watch::Watch;
 use crate::error::{CallError, Limit};
 use crate::messaging::rpc::call::{Attempts, FailFast};
-use crate::messaging::rpc::feed;
 use crate::messaging::rpc::typed_stream::frames::FrameReader;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::messaging::rpc::typed_stream::{self, Request};
+use crate::messaging::rpc::{feed, subscriber};
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
@@ -242,7 +242,7 @@ impl Plan {
             let Shape::Feed { finite } = self.shape else { return request.send().await };
             let compat = self.node.upgrade().map(|node| Arc::clone(&node.handlers().compat));
             let reader =
-                feed::client::subscribe(request, finite, compat.ok_or(CallError::ShuttingDown)?);
+                subscriber::subscribe(request, finite, compat.ok_or(CallError::ShuttingDown)?);
             Ok((reader.await?, FrameWriter::new(None, &peer.0)))
         };
         let sending = async { Watch::new(None, unsent, false).run(sending).await? };

@@ -122,6 +122,7 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
         "messaging/rpc/stream.rs",
         "messaging/rpc/feed/",
         "messaging/rpc/compat/",
+        "messaging/rpc/subscriber.rs",
         "messaging/rpc/typed_stream/frames.rs",
         "messaging/rpc/typed_stream/writer.rs",
     ];

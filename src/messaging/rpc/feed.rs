@@ -1,10 +1,9 @@
-//! Both ends of subscriptions. Each has a byte stream of its own, which takes no permit of `max_streams`.
+//! The server's end of subscriptions. Each has a byte stream of its own, which takes no permit of `max_streams`.
 //!
 //! The subscriber sends its request, and keeps its direction open until it cancels. The server's last frame says how the items have
 //! ended. Without such a frame, a shutdown has interrupted them.
 
 pub(crate) mod batch;
-pub(crate) mod client;
 pub(crate) mod outlet;
 pub(crate) mod pushed;
 pub(crate) mod server;
