@@ -94,8 +94,11 @@ pub(crate) trait StreamMonitor: Send + Sync {
     /// Waits until nothing more can be sent. If the peer does not announce its stop, that may last until the stream [ends](Self::ends).
     fn sending_ended(self: Arc<Self>) -> Waiting<()>;
 
-    /// The stream's owner has ended. The bytes that are unread stay readable, and are charged from now on.
-    fn release(&self) {}
+    /// Charges all unread bytes from now on, because nobody holds a reservation for the stream's first window.
+    fn charge_unread(&self) {}
+
+    /// Lets the sender get so many `bytes` ahead of the reader instead of the default, but at least the smallest window.
+    fn set_read_ahead(&self, bytes: usize);
 
     /// Lets the last bytes of a node that shuts down go ahead of a slow reader, as far as the peer has memory for them.
     fn lift_window(&self);

@@ -66,6 +66,12 @@ impl Config {
         self.memory_range.clamp(available.map_or(FIXED_TOTAL_BYTES, |bytes| bytes / 2))
     }
 
+    /// Whether the total is that of the process, and so is not this node's alone.
+    pub(crate) fn shares_total(&self) -> bool {
+        let is_set = self.memory_range.min == self.memory_range.max;
+        !is_set && self.available_memory.is_some() && self.runtime != Runtime::Simulated
+    }
+
     /// How far the window of one stream may grow.
     pub(crate) fn max_window(&self) -> u64 {
         self.window_limit.min(self.total_memory() / 8).clamp(INITIAL_WINDOW, MAX_EXTRA)

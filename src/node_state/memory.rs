@@ -1,4 +1,4 @@
-//! The node's one account for memory. `total_memory` is its size.
+//! The node's one account for memory. `total_memory` is its size. The nodes of a process that have the default total share its use.
 //!
 //! Each charge belongs to a [`Holder`], such as the tells from one peer. There is one rule: **the fuller the account is, the less one
 //! holder may have.** Up to the threshold of its [`Need`], a holder may have any amount. Beyond that it may have a quarter of the total,
@@ -15,8 +15,10 @@
 //! that waits for this very message. So each [`Class`] of messages may also overdraw the account by a little.
 //!
 //! * `holder` has the charges, and `peer` the holders that each peer has.
+//! * `backstop` pauses running handlers, as the last resort.
 //! * `warning` logs a lasting shortage.
 
+mod backstop;
 mod holder;
 mod peer;
 #[cfg(test)]
@@ -28,9 +30,11 @@ use std::sync::{Arc, Weak};
 
 use tokio::sync::{Notify, Semaphore};
 
+use crate::config::Config;
 use crate::util::sync::Mutex;
 use crate::wire::MAX_FRAME;
 use crate::wire::bidi::{MAX_DEPTH, Tier};
+pub(crate) use backstop::{Backstop, pausable};
 pub(crate) use holder::{Charge, Holder};
 pub(crate) use peer::PeerMemory;
 
@@ -94,21 +98,48 @@ impl Class {
 pub(crate) struct Account {
     total: u64,
     level_bytes: u64,
-    /// What the holders with a share have, and the peers' minimums.
-    used: AtomicU64,
-    minimums: AtomicU64,
-    /// One for each [`Class`], in bytes.
+    usage: Arc<Usage>,
+    /// One for each [`Class`], in bytes. Nodes share none, because a message of one may wait for a message of another.
     overdrafts: [Arc<Semaphore>; Class::COUNT],
-    /// How many charges are waiting.
-    waiters: AtomicU64,
-    /// A release wakes only the first of each queue.
-    queues: [tokio::sync::Mutex<()>; WAIT_STEPS as usize],
-    use_fell: Notify,
     /// Has a permit if a charge has found no room since the warning last looked.
     denied: Notify,
     holders: Mutex<Vec<Weak<Holder>>>,
     /// The charges of buffers that messages may share, by address and length.
     shared: Mutex<foldhash::HashMap<(usize, usize), Weak<Charge>>>,
+}
+
+/// How much of a total is in use, by all nodes that share it.
+#[derive(Debug)]
+struct Usage {
+    /// What the holders with a share have, and the peers' minimums.
+    used: AtomicU64,
+    minimums: AtomicU64,
+    /// How many charges are waiting.
+    waiters: AtomicU64,
+    /// A release wakes only the first of each queue.
+    queues: [tokio::sync::Mutex<()>; WAIT_STEPS as usize],
+    fell: Notify,
+}
+
+impl Usage {
+    fn new() -> Arc<Self> {
+        Arc::new(Self {
+            used: AtomicU64::new(0),
+            minimums: AtomicU64::new(0),
+            waiters: AtomicU64::new(0),
+            queues: std::array::from_fn(|_| tokio::sync::Mutex::new(())),
+            fell: Notify::new(),
+        })
+    }
+
+    /// That of the process's default `total`, which changes when its container is resized.
+    fn of_process(total: u64) -> Arc<Self> {
+        static LATEST: Mutex<(u64, Weak<Usage>)> = Mutex::new((0, Weak::new()));
+        let mut latest = LATEST.lock();
+        let usage = latest.1.upgrade().filter(|_| latest.0 == total).unwrap_or_else(Self::new);
+        *latest = (total, Arc::downgrade(&usage));
+        usage
+    }
 }
 
 /// A class may overdraw the account by so many bytes, or by one longer message.
@@ -117,19 +148,22 @@ fn overdraft_bytes(total: u64) -> usize {
 }
 
 impl Account {
+    /// The account of a node with these settings.
+    pub(crate) fn of(config: &Config) -> Arc<Self> {
+        let total = config.total_memory();
+        let usage = if config.shares_total() { Usage::of_process(total) } else { Usage::new() };
+        Self::new(total, config.peer_minimums(), usage)
+    }
+
     /// The top level leaves so many bytes for the `minimums` of all peers that may connect, and a tenth of the `total` for
     /// overdrafts and the node's fixed buffers.
-    pub(crate) fn new(total: u64, minimums: u64) -> Arc<Self> {
+    fn new(total: u64, minimums: u64, usage: Arc<Usage>) -> Arc<Self> {
         let top = (total / 10 * 9 - minimums).min(total / 5 * 4);
         Arc::new(Self {
             total,
             level_bytes: (top - total / 3) / TOP_LEVEL as u64,
-            used: AtomicU64::new(0),
-            minimums: AtomicU64::new(0),
+            usage,
             overdrafts: std::array::from_fn(|_| Arc::new(Semaphore::new(overdraft_bytes(total)))),
-            waiters: AtomicU64::new(0),
-            queues: std::array::from_fn(|_| tokio::sync::Mutex::new(())),
-            use_fell: Notify::new(),
             denied: Notify::new(),
             holders: Mutex::default(),
             shared: Mutex::default(),
@@ -141,12 +175,21 @@ impl Account {
     }
 
     pub(crate) fn used(&self) -> u64 {
-        self.used.load(Relaxed) + self.minimums.load(Relaxed)
+        self.usage.used.load(Relaxed) + self.usage.minimums.load(Relaxed)
     }
 
     /// Whether the node should stop spending memory to save time.
     pub(crate) fn is_under_pressure(&self) -> bool {
         self.used() > self.total / 3
+    }
+
+    /// No holder is overfull while at most so many bytes are in use.
+    fn nearly_full_at(&self) -> u64 {
+        self.total / 5 * 4
+    }
+
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.usage.used.load(Relaxed) > self.nearly_full_at()
     }
 
     fn wait_step(&self, bytes: u64) -> u64 {
@@ -155,9 +198,13 @@ impl Account {
 
     /// How many bytes of the account may be in use when a holder grows to `held` bytes.
     fn ceiling(&self, need: Need, held: u64) -> u64 {
-        let halvings = (self.total / 2 / held.max(1)).checked_ilog2().unwrap_or(0);
-        let level = TOP_LEVEL.min(need as i64 + i64::from(halvings));
+        let level = TOP_LEVEL.min(need as i64 + self.halvings(held));
         (self.total / 3).saturating_add_signed(level * self.level_bytes as i64)
+    }
+
+    /// How often half of the total can be halved, and still be `held` bytes or more.
+    fn halvings(&self, held: u64) -> i64 {
+        (self.total / 2 / held.max(1)).checked_ilog2().unwrap_or(0).into()
     }
 
     /// Waits until at most `bytes` are in use. The caller must be counted in `waiters`.
@@ -166,11 +213,11 @@ impl Account {
         let _first = match need {
             // A sender of tells waits in the application's future, which may stop polling at the head of the queue.
             Need::Urgent => None,
-            _ => Some(self.queues[step as usize].lock().await),
+            _ => Some(self.usage.queues[step as usize].lock().await),
         };
         loop {
-            let fell = self.use_fell.notified();
-            if self.wait_step(self.used.load(SeqCst)) < step {
+            let fell = self.usage.fell.notified();
+            if self.wait_step(self.usage.used.load(SeqCst)) < step {
                 return;
             }
             fell.await;

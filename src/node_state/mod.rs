@@ -107,7 +107,7 @@ impl NodeState {
             parent: None,
             learnt_cluster: SetOnce::new(),
             incarnation: config.incarnation.unwrap_or_else(incarnation_now),
-            memory: Account::new(config.total_memory(), config.peer_minimums()),
+            memory: Account::of(&config),
             buffers: Arc::new(Buffers::new(
                 (config.total_memory() / 16).min(MAX_KEPT as u64) as usize
             )),

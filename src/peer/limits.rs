@@ -13,7 +13,7 @@ use super::backlog::Backlog;
 use super::watchdog::Watchdog;
 use crate::config::{Config, MAX_IN_FLIGHT};
 use crate::node_state::NodeState;
-use crate::node_state::memory::{Charge, Holder, PeerMemory};
+use crate::node_state::memory::{Backstop, Charge, Holder, PeerMemory};
 use crate::peer::inbound::{Grant, LargeFrames};
 use crate::peer::permits::{NameId, Permit, Pool, Sizes};
 use crate::peer::transfers::Transfer;
@@ -109,7 +109,7 @@ pub(crate) struct CallsOfName {
     /// What it may send beside [`Budgets::to_send`], so that it never waits behind the backlog of another name.
     to_send: OnceLock<LargeFrames>,
     requests: OnceLock<Arc<Holder>>,
-    responses: OnceLock<Arc<Holder>>,
+    responses: OnceLock<Arc<Backstop>>,
 }
 
 impl CallsOfName {
@@ -118,13 +118,14 @@ impl CallsOfName {
         self.requests.get_or_init(|| memory.for_method("requests from", &self.name))
     }
 
-    /// The holder of the responses that it sends.
-    pub(crate) fn responses(&self, memory: &PeerMemory) -> &Arc<Holder> {
-        self.responses.get_or_init(|| memory.for_method("responses to", &self.name))
+    /// The responses that it sends.
+    pub(crate) fn responses(&self, memory: &PeerMemory) -> &Arc<Backstop> {
+        self.responses.get_or_init(|| memory.for_responses(&self.name))
     }
 
     fn holds_memory(&self) -> bool {
-        self.requests.get().into_iter().chain(self.responses.get()).any(|holder| holder.held() > 0)
+        let responses = self.responses.get().map(|responses| &responses.holder);
+        self.requests.get().into_iter().chain(responses).any(|holder| holder.held() > 0)
     }
 }
 
@@ -144,8 +145,8 @@ pub(crate) struct ResponseMemory {
     pub(crate) _own: Charge,
     /// Of its part that other responses may have too.
     pub(crate) _shared: Option<Arc<Charge>>,
-    /// Its place among its method's unsent responses.
-    pub(crate) _unsent: watch::Receiver<()>,
+    /// Counts it among its method's unsent responses: to all peers, and to this one.
+    pub(crate) _unsent: [watch::Receiver<()>; 2],
 }
 
 /// One of the [parts](Message::parts) of a message.

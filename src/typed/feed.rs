@@ -33,8 +33,8 @@ use crate::wire::bidi::Tier;
 ///
 /// # Flow control
 /// Each subscription has a QUIC stream of its own, so it delays no other. The handler's stream is no longer polled when the unread items
-/// fill that stream's [window](crate::ConfigBuilder::stream_window) and one more batch. A stream that is pending at that moment is
-/// polled until it yields its item, so a stalled subscriber cannot make it hold a lock.
+/// fill that stream's [read-ahead](Self::read_ahead) and one more batch. A stream that is pending at that moment is
+/// polled until it yields its item, so a stalled subscriber cannot make it hold a lock, unless the node's memory is about to run out.
 ///
 /// # Limits
 /// A node may have 65 536 subscriptions to each peer, if that peer has the [memory](crate::ConfigBuilder::total_memory). They do not
@@ -78,10 +78,11 @@ use crate::wire::bidi::Tier;
 pub struct Feed<Q, T, E = String> {
     name: &'static str,
     finite: bool,
+    read_ahead: Option<usize>,
     types: PhantomData<fn(Q, T, E)>,
 }
 
-declaration!(Feed<Q, T, E> is Feed, finite: false);
+declaration!(Feed<Q, T, E> is Feed, finite: false, read_ahead: None);
 
 impl<Q, T, E> Feed<Q, T, E> {
     /// Declares that the handler's streams end by themselves, as the rows of a query do.
@@ -113,6 +114,17 @@ impl<Q, T, E> Feed<Q, T, E> {
     #[must_use]
     pub const fn finite(self) -> Self {
         Self { finite: true, ..self }
+    }
+
+    /// Limits how far the sender gets ahead of a slow reader, in bytes of encoded items. By default that is 4 MiB, or more if the path
+    /// needs it.
+    ///
+    /// The server's declaration decides. Set a small value if subscribers [share a queue](crate::manual::guide#feeds).
+    /// The stream's rate is at most `bytes` per RTT. Whatever you
+    /// set, up to 32 KiB and two further items may be buffered, or a `stream_window` with a peer on 0.1.4.
+    #[must_use]
+    pub const fn read_ahead(self, bytes: usize) -> Self {
+        Self { read_ahead: Some(bytes), ..self }
     }
 
     /// Subscribes to this feed on the node at `to`, which may be this node itself. Await the result to get the
@@ -263,8 +275,10 @@ impl<Q, T, E> Feed<Q, T, E> {
         S: Stream<Item: Send> + Send + 'static,
     {
         let (handler, finite) = (Arc::new(handler), self.finite);
+        let read_ahead = self.read_ahead;
         let handle = move |from, request: Bytes, out: Out| -> Handling {
             let handler = Arc::clone(&handler);
+            out.writer.set_read_ahead(read_ahead);
             Box::pin(async move {
                 let decoded = cbor::decode(&request).map_err(CallError::QuestionRefused)?;
                 drop(request);

@@ -61,7 +61,7 @@ pub(super) struct Opened {
 #[derive(Clone, Copy)]
 pub(super) enum Shape {
     Feed { finite: bool },
-    Stream,
+    Stream { read_ahead: Option<usize> },
 }
 
 struct Plan {
@@ -169,7 +169,7 @@ impl Plan {
         let (kind, tier) = match self.shape {
             // A subscription holds no permit, so it is never nested.
             Shape::Feed { .. } => (RequestKind::Feed, Some(Tier::OUTERMOST)),
-            Shape::Stream => (RequestKind::TypedStream, nesting::enter()),
+            Shape::Stream { .. } => (RequestKind::TypedStream, nesting::enter()),
         };
         let Self { name, hooks, .. } = self;
         let request = Outgoing { kind, name, declared: true, peer: &peer, context, tier, hooks };
@@ -234,7 +234,7 @@ impl Plan {
         let deadline = context.deadline();
         let (name, tier) = match self.shape {
             Shape::Feed { .. } => (feed::STREAM.into(), Tier::Spare),
-            Shape::Stream => (typed_stream::stream_name(self.name), tier),
+            Shape::Stream { .. } => (typed_stream::stream_name(self.name), tier),
         };
         let send_by = by.min(after(DEFAULT_TIMEOUT));
         let request = Request { peer: peer.clone(), name, frame, context, tier, send_by };
@@ -246,7 +246,11 @@ impl Plan {
             Ok((reader.await?, FrameWriter::new(None, &peer.0)))
         };
         let sending = async { Watch::new(None, unsent, false).run(sending).await? };
-        let (reader, writer) = accepted(sending, Watch::acceptance(Some(by), failing_fast)).await?;
+        let (reader, writer) =
+            accepted(peer, sending, Watch::acceptance(Some(by), failing_fast)).await?;
+        if let Shape::Stream { read_ahead } = self.shape {
+            writer.set_read_ahead(read_ahead);
+        }
         let watch = || Watch::new(deadline, failing_fast, true);
         let inflow = Inflow::new(reader, watch(), &writer.node);
         Ok(Opened { inflow, outflow: Outflow::new(writer, watch()) })
@@ -255,11 +259,14 @@ impl Plan {
 
 /// Waits until `sending` has sent a [`Request`], and then under `watch` until the handler has accepted that.
 pub(crate) async fn accepted<W>(
+    peer: &Peer,
     sending: impl Future<Output = Result<(FrameReader, W), CallError>>,
     mut watch: Watch,
 ) -> Result<(FrameReader, W), Ending> {
-    let (mut reader, writer) =
-        sending.await.map_err(|error| Ending::at(Limit::MaxStreams, error))?;
+    let (mut reader, writer) = sending.await.map_err(|error| {
+        let lacks_memory = !peer.0.memory.may_open_stream();
+        Ending::at(if lacks_memory { Limit::TotalMemory } else { Limit::MaxStreams }, error)
+    })?;
     let first = watch.run(poll_fn(|cx| reader.poll(cx))).await?;
     match first.map_err(|error| Ending::at(reader.limit(), error))? {
         Some(Frame { kind: Kind::Accepted, .. }) => Ok((reader, writer)),

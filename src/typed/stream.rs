@@ -39,6 +39,7 @@ fn serve<Q, T, E, F, A>(
     node: &ClusterTransport,
     name: &'static str,
     cancel: Cancel,
+    read_ahead: Option<usize>,
     handler: F,
 ) -> Result<(), HandlerExists>
 where
@@ -55,6 +56,7 @@ where
             Box::pin(async move {
                 let decoded = cbor::decode(&request).map_err(CallError::QuestionRefused)?;
                 drop(request);
+                writer.set_read_ahead(read_ahead);
                 writer.send(Frame::encode(Kind::Accepted, &[])).await?;
                 let inflow = Inflow::new(reader, Watch::default(), &writer.node);
                 let errors = Errors::new(name, Some(Arc::clone(writer.node.public())), &from);

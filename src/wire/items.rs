@@ -15,6 +15,9 @@ use crate::wire::frame::PIECE;
 /// The name of a byte stream that carries one subscription.
 pub(crate) const FEED_STREAM: &str = "cluster-quic/feed";
 
+/// How the names of the byte streams of streaming RPCs begin, because a path does with a slash.
+pub(crate) const GRPC_STREAMS: &str = "cluster-quic/streams//";
+
 /// The credit with which a subscription begins, in bytes.
 pub(crate) const WINDOW: u64 = 64 * 1024;
 /// The longest frame from a subscriber.
@@ -254,6 +257,12 @@ impl Run {
             }
         }
         Ok(Self { id, frames: frame.into(), ..Self::default() })
+    }
+
+    /// About how much memory its frames take.
+    pub(crate) fn len(&self) -> usize {
+        let sliced = self.sliced.iter().flat_map(|frame| frame.more.iter().chain([&frame.body]));
+        self.frames.len() + sliced.map(Bytes::len).sum::<usize>()
     }
 
     /// Leaves out the frame of a zero-copy read.

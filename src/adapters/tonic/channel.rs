@@ -348,16 +348,16 @@ impl Rpc {
                     }
                     Ok((reader, sending))
                 };
-                accepted(sending, Watch::acceptance(deadline, None)).await.map_err(|ending| {
-                    match ending {
+                accepted(&peer, sending, Watch::acceptance(deadline, None)).await.map_err(
+                    |ending| match ending {
                         Ending::Call(error) => error,
                         Ending::TooMany(reached) => {
                             limit = reached;
                             CallError::TooMany
                         }
                         Ending::Application(_) => CallError::Decode("an unexpected frame".into()),
-                    }
-                })
+                    },
+                )
             };
             let (kind, tier, hooks) = (RequestKind::Grpc, nesting::enter(), nesting::hooks());
             let outgoing =

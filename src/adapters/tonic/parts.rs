@@ -13,6 +13,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::{code_in, encode_headers};
+use crate::node_state::memory::Charge;
 use crate::payload::grpc::{MAX_STREAMED_DATA, Part};
 use crate::wire::MAX_FRAME;
 use crate::wire::frame::CHUNK;
@@ -28,6 +29,8 @@ pub(super) struct Parts {
     body: Option<Body>,
     /// What was taken from the body, and is not sent yet.
     data: VecDeque<Bytes>,
+    /// For `data`, once that may wait for a slow reader.
+    memory: Option<Charge>,
     end: Option<Result<HeaderMap, Status>>,
     /// The status of the trailers that were sent, unless that is `Ok`.
     pub(super) failure: Option<Code>,
@@ -36,7 +39,13 @@ pub(super) struct Parts {
 impl Parts {
     /// Takes what is ready of `body`, as long as it may be a single message.
     pub(super) async fn new(body: Body) -> Self {
-        let mut parts = Self { body: Some(body), data: VecDeque::new(), end: None, failure: None };
+        let mut parts = Self {
+            body: Some(body),
+            data: VecDeque::new(),
+            memory: None,
+            end: None,
+            failure: None,
+        };
         let take_ready = poll_fn(|cx| {
             while parts.body.is_some() && parts.may_be_whole() && parts.poll_body(cx).is_ready() {}
             Poll::Ready(())
@@ -46,9 +55,18 @@ impl Parts {
         parts
     }
 
+    /// Adds the data that waits to `memory`, from now on.
+    pub(super) fn charge(&mut self, mut memory: Charge) {
+        memory.set(self.len() as u64);
+        self.memory = Some(memory);
+    }
+
+    fn len(&self) -> usize {
+        self.data.iter().map(Bytes::len).sum()
+    }
+
     fn may_be_whole(&self) -> bool {
-        let len: usize = self.data.iter().map(Bytes::len).sum();
-        len <= if self.data.len() > 1 { CHUNK } else { MAX_WHOLE }
+        self.len() <= if self.data.len() > 1 { CHUNK } else { MAX_WHOLE }
             && self.data.len() <= MAX_READY_FRAMES
     }
 
@@ -102,7 +120,12 @@ impl Parts {
         if self.data.is_empty() {
             ready!(self.poll_body(cx));
         }
-        Poll::Ready(self.piece().map(|data| Part { data, ..Part::default() }))
+        let (len, piece) = (self.len() as u64, self.piece());
+        if let Some(memory) = &mut self.memory {
+            // The pieces of a message share its buffer, which is free only after the last one.
+            memory.set(if self.data.is_empty() { 0 } else { len.max(memory.bytes()) });
+        }
+        Poll::Ready(piece.map(|data| Part { data, ..Part::default() }))
     }
 
     /// The next part of a response.

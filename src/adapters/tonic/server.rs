@@ -16,7 +16,7 @@ use tonic::transport::server::TcpConnectInfo;
 use tonic::{Code, Status};
 use tower_service::Service;
 
-use super::claim::new_token;
+use super::claim::{First, new_token};
 use super::codes::CodeCounter;
 use super::parts::Parts;
 use super::turn::Turn;
@@ -24,14 +24,16 @@ use super::{
     UNLIMITED, authority_of, code_in, decode_headers, decode_item, decode_part, encode_headers,
     status_for,
 };
-use crate::error::{CallError, HandlerExists};
+use crate::error::{CallError, HandlerExists, Limit};
 use crate::messaging::rpc::call::handler::CallHandler;
 use crate::messaging::rpc::compat::parked::Parked;
 use crate::messaging::rpc::feed::outlet::{Handling, Out};
 use crate::messaging::rpc::feed::pushed;
+use crate::messaging::rpc::stream::server::{STREAM_BYTES, TONIC_BUFFER_BYTES};
 use crate::messaging::rpc::typed_stream::frames::FrameReader;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::messaging::rpc::typed_stream::{Cancel, Last, TypedStreamHandler};
+use crate::node_state::memory::Charge;
 use crate::payload::cbor;
 use crate::payload::grpc::Part;
 use crate::peer::Peer;
@@ -166,8 +168,11 @@ impl Rpc {
         let has_failed = has_failed || self.count(rest.failure);
         if !rest.is_whole() {
             let from = self.from.clone();
+            let Some(memory) = from.0.memory.admit_stream(STREAM_BYTES + TONIC_BUFFER_BYTES) else {
+                return self.refuse_stream();
+            };
             let token = token.unwrap_or_else(|| new_token(&from));
-            let resume = move |out| -> Handling { Box::pin(self.resume(rest, out)) };
+            let resume = move |out| -> Handling { Box::pin(self.resume(rest, out, memory)) };
             if let Some(stream) = Box::pin(pushed::open(&from, token)).await? {
                 pushed::start(stream, resume);
                 first.pushed = true;
@@ -176,13 +181,24 @@ impl Rpc {
                 first.rest = Some(token);
             }
         }
-        let result = if has_failed { Err(first) } else { Ok(first) };
-        let encoded = call::response(|buf| cbor::encode_sharing(&result, buf));
-        encoded.map(call::Response::Typed).map_err(|error| CallError::Failed(error.to_string()))
+        encode(&if has_failed { Err(first) } else { Ok(first) })
+    }
+
+    /// Responds as the service would, because its handler has run and no group may send the RPC again.
+    fn refuse_stream(&self) -> Result<call::Response, CallError> {
+        self.count(Some(Code::ResourceExhausted));
+        let status = Status::resource_exhausted(Limit::TotalMemory.to_string());
+        let headers = encode_headers(status.into_http::<()>().headers()).unwrap_or_default();
+        encode(&Err(Part { headers, ..Part::default() }))
     }
 
     /// Sends the rest of a call's response.
-    async fn resume(self, mut rest: Parts, out: Out) -> Result<Result<(), Failure>, CallError> {
+    async fn resume(
+        self,
+        mut rest: Parts,
+        out: Out,
+        _memory: Charge,
+    ) -> Result<Result<(), Failure>, CallError> {
         let parts = stream::poll_fn(|cx| rest.poll_response(cx));
         let send = || out.serve(async { Ok::<_, ()>(parts) }, Ok, true);
         let sent = nesting::serve(Tier::OUTERMOST, catch_panic(send));
@@ -279,8 +295,16 @@ impl Rpc {
             self.count(Some(code).filter(|code| *code != Code::Ok)) || status.is_some(),
         );
         let first = Part { status: status.map(Into::into), headers, ..rest.first() };
+        if !rest.is_whole() {
+            rest.charge(self.from.0.memory.unsent_items.holder.charge(0));
+        }
         Ok(Begun { first, rest, has_failed })
     }
+}
+
+fn encode(first: &First) -> Result<call::Response, CallError> {
+    let encoded = call::response(|buf| cbor::encode_sharing(first, buf));
+    encoded.map(call::Response::Typed).map_err(|error| CallError::Failed(error.to_string()))
 }
 
 /// The caller's name for an error in decoding its request.

@@ -48,6 +48,7 @@ struct State {
     memory: Option<Charge>,
     finished: bool,
     is_window_lifted: bool,
+    read_ahead: Option<usize>,
     keeps_unread: bool,
     /// The code with which one side has reset or stopped this direction.
     reset: Option<u64>,
@@ -141,7 +142,7 @@ impl SendHalf for InProcessSendHalf {
         let window = match &state.memory {
             _ if state.is_window_lifted => usize::MAX,
             Some(memory) if !memory.holder().has_room(PIECE as u64) => INITIAL_WINDOW as usize,
-            _ => self.end.link.0.window + 2 * PIECE,
+            _ => state.read_ahead.unwrap_or(self.end.link.0.window + 2 * PIECE),
         };
         if let capacity @ 1.. = window.saturating_sub(used) {
             return Poll::Ready(Ok(capacity));
@@ -328,6 +329,10 @@ impl StreamMonitor for Monitor {
 
     fn sending_ended(self: Arc<Self>) -> Waiting<()> {
         Box::pin(async move { drop(self.wait(&self.out.end).await) })
+    }
+
+    fn set_read_ahead(&self, bytes: usize) {
+        self.out.change(|state| state.read_ahead = Some(bytes.max(INITIAL_WINDOW as usize)));
     }
 
     fn lift_window(&self) {

@@ -58,8 +58,12 @@ impl StreamMonitor for QuicMonitor {
         Box::pin(async move { self.outbound.ended().await })
     }
 
-    fn release(&self) {
-        self.inbound.release();
+    fn charge_unread(&self) {
+        self.inbound.charge_unread();
+    }
+
+    fn set_read_ahead(&self, bytes: usize) {
+        self.outbound.set_read_ahead(bytes as u64);
     }
 
     fn lift_window(&self) {

@@ -187,6 +187,8 @@ impl Peer {
         let opened = async {
             let limits = &peer.limits().streams;
             let permit = limits.opened.acquire(tier).await;
+            // The rest of a response has been admitted already.
+            let charge = if is_reserved { None } else { Some(peer.memory.open_stream().await) };
             let mut tried = None;
             loop {
                 late = StreamError::NotConnected(None);
@@ -214,7 +216,8 @@ impl Peer {
                 bidi::Kind::Bytes(extensions.tier(tier)).write_into(&mut first);
                 // If this fails, the caller learns why from the stream itself.
                 let _ = write_all(&mut *raw.send, first.freeze()).await;
-                let guard = (permit, of_link, limits.unfinished.subscribe());
+                raw.monitor.charge_unread();
+                let guard = (permit, charge, of_link, limits.unfinished.subscribe());
                 peer.node.runtime.spawn(Owner::new(&raw, guard).run());
                 return Ok(raw);
             }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use super::{Account, Class, MESSAGE_FRACTION, Need, overdraft_bytes};
+use super::{Account, Class, MESSAGE_FRACTION, Need, TOP_LEVEL, Usage, overdraft_bytes};
 use crate::node_state::decisions::log_decision;
 use crate::util::lists::push_pruning;
 use crate::util::text::escape_truncated;
@@ -39,7 +39,7 @@ pub(crate) struct Charge {
     overdraft: Option<OwnedSemaphorePermit>,
 }
 
-/// Counts in [`Account::waiters`].
+/// Counts in [`Usage::waiters`].
 struct Waiter<'a>(&'a Account);
 
 impl Holder {
@@ -59,7 +59,7 @@ impl Holder {
     /// For a queue that belongs to no node.
     pub(crate) fn unlimited() -> Arc<Self> {
         let name = Name { what: "", peer: Address::any().into(), method: None };
-        Self::new(&Account::new(1 << 60, 0), Need::Ordinary, name)
+        Self::new(&Account::new(1 << 60, 0, Usage::new()), Need::Ordinary, name)
     }
 
     pub(crate) fn account(&self) -> &Account {
@@ -76,7 +76,7 @@ impl Holder {
         format!(
             "{self} hold {held} bytes and want {bytes} more, which they get while the node uses at most {}; it uses {} of {}",
             limit.unwrap_or(0),
-            account.used.load(SeqCst),
+            account.usage.used.load(SeqCst),
             account.total,
         )
     }
@@ -93,7 +93,7 @@ impl Holder {
 
     /// Whether `bytes` more are within its share.
     pub(crate) fn has_room(&self, bytes: u64) -> bool {
-        let has_room = Some(self.account.used.load(SeqCst)) <= self.threshold(bytes);
+        let has_room = Some(self.account.usage.used.load(SeqCst)) <= self.threshold(bytes);
         if !has_room {
             self.account.denied.notify_one();
         }
@@ -127,21 +127,66 @@ impl Holder {
         charge.try_grow(bytes, self.threshold(bytes)).then_some(charge)
     }
 
+    /// Like [`try_charge`](Self::try_charge), but a holder that has nothing gets them unless the account is [overfull](Self::is_overfull).
+    pub(crate) fn try_charge_first(self: &Arc<Self>, bytes: u64) -> Option<Charge> {
+        let is_first = self.held() == 0 && !self.is_overfull();
+        if is_first { Some(self.charge(bytes)) } else { self.try_charge(bytes) }
+    }
+
     /// Waits until `bytes` are within its share, and charges them. Cancel-safe.
     pub(crate) async fn charge_when_free(self: &Arc<Self>, bytes: u64) -> Charge {
+        self.wait_for(bytes, || self.try_charge(bytes)).await
+    }
+
+    /// Repeats an `attempt` to get `bytes`, whenever this holder has released some or they are within its share. Cancel-safe.
+    pub(crate) async fn wait_for<T>(&self, bytes: u64, attempt: impl Fn() -> Option<T>) -> T {
+        self.wait_below(
+            || self.threshold(bytes).unwrap_or(0),
+            || {
+                let output = attempt();
+                if output.is_none() {
+                    log_decision!(state = self.describe(bytes), "waiting for memory");
+                }
+                output
+            },
+        )
+        .await
+    }
+
+    /// Repeats `attempt` whenever this holder has released memory, or the account's use is below `threshold`.
+    async fn wait_below<T>(
+        &self,
+        threshold: impl Fn() -> u64,
+        attempt: impl Fn() -> Option<T>,
+    ) -> T {
         let _waiter = Waiter::new(&self.account);
         loop {
             let released = self.released.notified();
-            if let Some(charge) = self.try_charge(bytes) {
-                return charge;
+            if let Some(output) = attempt() {
+                return output;
             }
-            log_decision!(state = self.describe(bytes), "waiting for memory");
             tokio::select! {
                 biased;
                 () = released => {}
-                () = self.account.fallen_to(self.threshold(bytes).unwrap_or(0), self.need) => {}
+                () = self.account.fallen_to(threshold(), self.need) => {}
             }
         }
+    }
+
+    /// The use at which the total is about to be exceeded: 0.8 of it for the largest holder, and up to 0.9 for smaller ones.
+    fn overfull_at(&self) -> u64 {
+        let (account, steps) = (&self.account, TOP_LEVEL as u64);
+        let smallness = steps.min(account.halvings(self.held()) as u64);
+        account.nearly_full_at() + account.total / 10 / steps * smallness
+    }
+
+    pub(super) fn is_overfull(&self) -> bool {
+        self.account.usage.used.load(SeqCst) > self.overfull_at()
+    }
+
+    /// Waits until it is not [overfull](Self::is_overfull). Cancel-safe.
+    pub(super) async fn relieved(&self) {
+        self.wait_below(|| self.overfull_at(), || (!self.is_overfull()).then_some(())).await;
     }
 
     /// Like [`reserve`](Self::reserve), but returns `None` where that would wait.
@@ -183,7 +228,11 @@ impl Holder {
 
     /// Where the account counts its charges.
     fn counter(&self) -> &AtomicU64 {
-        if self.need == Need::Minimum { &self.account.minimums } else { &self.account.used }
+        if self.need == Need::Minimum {
+            &self.account.usage.minimums
+        } else {
+            &self.account.usage.used
+        }
     }
 
     fn release(&self, bytes: u64) {
@@ -191,10 +240,10 @@ impl Holder {
         let held = self.held.fetch_sub(bytes, SeqCst);
         let before = self.counter().fetch_sub(bytes, SeqCst);
         debug_assert!(bytes <= held.min(before), "{self} release more than they were charged");
-        if account.waiters.load(SeqCst) > 0 {
+        if account.usage.waiters.load(SeqCst) > 0 {
             self.released.notify_waiters();
             if account.wait_step(before - bytes) < account.wait_step(before) {
-                account.use_fell.notify_waiters();
+                account.usage.fell.notify_waiters();
             }
         }
     }
@@ -248,11 +297,20 @@ impl Charge {
         }
     }
 
+    /// Like [`grow_towards`](Self::grow_towards), but as if this were its holder's only charge.
+    pub(crate) fn grow_alone_towards(&mut self, wanted: u64) {
+        let more = wanted.saturating_sub(self.bytes);
+        if more > 0 {
+            let ceiling = self.holder.account.ceiling(self.holder.need, wanted);
+            self.try_grow(more, ceiling.checked_sub(more));
+        }
+    }
+
     fn try_grow(&mut self, more: u64, threshold: Option<u64>) -> bool {
         let Holder { account, held, need, .. } = &*self.holder;
         debug_assert!(*need != Need::Minimum, "a minimum has no share, and another counter");
         let take = |used: u64| (Some(used) <= threshold).then(|| used + more);
-        if account.used.fetch_update(SeqCst, SeqCst, take).is_err() {
+        if account.usage.used.fetch_update(SeqCst, SeqCst, take).is_err() {
             account.denied.notify_one();
             return false;
         }
@@ -270,13 +328,13 @@ impl Drop for Charge {
 
 impl<'a> Waiter<'a> {
     fn new(account: &'a Account) -> Self {
-        account.waiters.fetch_add(1, SeqCst);
+        account.usage.waiters.fetch_add(1, SeqCst);
         Self(account)
     }
 }
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        self.0.waiters.fetch_sub(1, SeqCst);
+        self.0.usage.waiters.fetch_sub(1, SeqCst);
     }
 }

@@ -2,15 +2,20 @@
 
 use std::sync::Arc;
 
+use tokio::sync::Semaphore;
+
 use super::holder::Name;
-use super::{Account, Charge, Class, Holder, Need};
+use super::{Account, Backstop, Charge, Class, Holder, Need};
 use crate::node_state::decisions::log_decision;
 use crate::wire::address::Address;
 use crate::wire::bidi::Tier;
 use crate::wire::flow::INITIAL_WINDOW;
 
-/// The task of a call or byte stream, and its state in the backend.
+/// The task of a call, and its state in the backend.
 const TASK_BYTES: u64 = 6 * 1024;
+
+/// The tasks of a stream that this node has opened, and its state in the backend.
+const OPENED_STREAM_BYTES: u64 = 4 * 1024;
 
 /// A peer may always have calls of this size, so that its small ones pass even a full account.
 const MIN_CALLS_BYTES: u64 = 32 * 1024;
@@ -28,7 +33,11 @@ pub(crate) struct PeerMemory {
     /// What byte streams have written, until the peer has it.
     pub(crate) send_buffers: Arc<Holder>,
     /// The items of typed streams that flow control holds back.
-    pub(crate) unsent_items: Arc<Holder>,
+    pub(crate) unsent_items: Arc<Backstop>,
+    /// Lets one feed that is being read go on while the others are paused, because its subscriber may read them one after another.
+    pub(crate) exempt_feed: Arc<Semaphore>,
+    /// The bytes of streams that need no credit and have no reservation, from their arrival until the application has them.
+    pub(crate) unread: Arc<Holder>,
     pub(crate) gossip: Arc<Holder>,
     pub(crate) tells: Arc<Holder>,
     /// Requests up to 64 KiB. Larger ones have a holder for each method.
@@ -39,6 +48,7 @@ pub(crate) struct PeerMemory {
     calls: Arc<Holder>,
     nested_calls: Arc<Holder>,
     streams: Arc<Holder>,
+    opened_streams: Arc<Holder>,
 }
 
 impl PeerMemory {
@@ -52,7 +62,9 @@ impl PeerMemory {
             read_ahead: holder(Need::ReadAhead, "unread data from"),
             windows: holder(Need::Ordinary, "windows of streams from"),
             send_buffers: holder(Need::Ordinary, "data of streams to"),
-            unsent_items: holder(Need::ReadAhead, "unsent items to"),
+            unsent_items: Backstop::new(holder(Need::ReadAhead, "unsent items to")),
+            exempt_feed: Arc::new(Semaphore::new(1)),
+            unread: holder(Need::Urgent, "unread items from"),
             gossip: holder(Need::Urgent, "gossip from"),
             tells: holder(Need::Ordinary, "tells from"),
             requests: holder(Need::Ordinary, "requests from"),
@@ -62,6 +74,7 @@ impl PeerMemory {
             calls: holder(Need::Urgent, "calls from"),
             nested_calls: holder(Need::Urgent, "nested calls from"),
             streams: holder(Need::Urgent, "streams from"),
+            opened_streams: holder(Need::Urgent, "streams to"),
             account: Arc::clone(account),
             address,
         })
@@ -71,6 +84,11 @@ impl PeerMemory {
     pub(crate) fn for_method(&self, what: &'static str, method: &str) -> Arc<Holder> {
         let name = Name { what, peer: Arc::clone(&self.address), method: Some(method.into()) };
         Holder::new(&self.account, Need::Ordinary, name)
+    }
+
+    /// The same for its responses, which running handlers make.
+    pub(crate) fn for_responses(&self, method: &str) -> Arc<Backstop> {
+        Backstop::new(self.for_method("responses to", method))
     }
 
     /// Memory for an incoming call, and for the first window of its request of `len` bytes. `None` means that the call must be
@@ -93,10 +111,21 @@ impl PeerMemory {
         self.account.is_under_pressure() && !self.streams.has_room(self.streams.held() / 8)
     }
 
-    /// Like [`admit_call`](Self::admit_call), for an incoming byte stream that may leave a `window` of bytes unread.
-    pub(crate) fn admit_stream(&self, window: u64) -> Option<Charge> {
-        // A stream has a second task that watches its end.
-        let bytes = 2 * TASK_BYTES + window;
+    /// Whether the unread items of the streams with this peer are within their share.
+    pub(crate) fn may_open_stream(&self) -> bool {
+        self.unread.held() == 0 || self.unread.has_room(0)
+    }
+
+    /// Waits until it [may](Self::may_open_stream), and returns the memory for a stream that this node opens.
+    pub(crate) async fn open_stream(&self) -> Charge {
+        if !self.may_open_stream() {
+            Box::pin(self.unread.wait_for(0, || self.may_open_stream().then_some(()))).await;
+        }
+        self.opened_streams.charge(OPENED_STREAM_BYTES)
+    }
+
+    /// Like [`admit_call`](Self::admit_call), for a stream that this node serves with so many `bytes`.
+    pub(crate) fn admit_stream(&self, bytes: u64) -> Option<Charge> {
         let charge = self.streams.try_charge(bytes);
         if charge.is_none() {
             log_decision!(

@@ -11,7 +11,7 @@ const MIB: u64 = 1 << 20;
 
 fn account(total: u64) -> Arc<Account> {
     let config = Config::builder("sys").total_memory(total).build().unwrap();
-    Account::new(total, config.peer_minimums())
+    Account::of(&config)
 }
 
 fn peers(account: &Arc<Account>, count: usize) -> Vec<Arc<PeerMemory>> {

@@ -32,7 +32,7 @@ impl Account {
     async fn stays_short(&self) -> bool {
         sleep(CHECK_INTERVAL).await;
         let was_denied = self.denied.notified().now_or_never().is_some();
-        was_denied && self.is_under_pressure() || self.waiters.load(Relaxed) > 0
+        was_denied && self.is_under_pressure() || self.usage.waiters.load(Relaxed) > 0
     }
 
     fn warn(&self) {

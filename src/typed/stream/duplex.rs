@@ -57,14 +57,26 @@ use crate::wire::address::Address;
 #[doc(alias("bidirectional", "bidi_streaming"))]
 pub struct Duplex<Q, T, R, E = String> {
     name: &'static str,
+    read_ahead: Option<usize>,
     types: PhantomData<fn(Q, T, R, E)>,
 }
 
-declaration!(Duplex<Q, T, R, E> is TypedStream);
+declaration!(Duplex<Q, T, R, E> is TypedStream, read_ahead: None);
 
 type Halves<T, R, E> = (ItemSender<T, E>, ItemReceiver<R, E>);
 
 impl<Q, T, R, E> Duplex<Q, T, R, E> {
+    /// Limits how far the sender gets ahead of a slow reader, in bytes of encoded items. By default that is 4 MiB, or more if the path
+    /// needs it.
+    ///
+    /// Each side's declaration decides for the items that this side sends.
+    /// The stream's rate is at most `bytes` per RTT. Whatever you
+    /// set, up to 32 KiB and two further items may be buffered, or a `stream_window` with a peer on 0.1.4.
+    #[must_use]
+    pub const fn read_ahead(self, bytes: usize) -> Self {
+        Self { read_ahead: Some(bytes), ..self }
+    }
+
     /// Opens a stream to the node at `to`, which may be this node itself. Await the result to get the sender of your items and
     /// the receiver of the handler's items.
     ///
@@ -91,10 +103,16 @@ impl<Q, T, R, E> Duplex<Q, T, R, E> {
     where
         E: DeserializeOwned,
     {
-        Opening::new(self.name, Shape::Stream, (node, to), request, |opened, errors| {
-            let sender = ItemSender::new(opened.outflow, errors.clone());
-            (sender, ItemReceiver::new(opened.inflow, errors))
-        })
+        Opening::new(
+            self.name,
+            Shape::Stream { read_ahead: self.read_ahead },
+            (node, to),
+            request,
+            |opened, errors| {
+                let sender = ItemSender::new(opened.outflow, errors.clone());
+                (sender, ItemReceiver::new(opened.inflow, errors))
+            },
+        )
     }
 
     /// Sets the handler on `node`. The handler gets the caller, the request, a receiver of the caller's items and a sender for
@@ -124,20 +142,27 @@ impl<Q, T, R, E> Duplex<Q, T, R, E> {
         F: Fn(Peer, Q, ItemReceiver<T, E>, ItemSender<R, E>) -> A + Send + Sync + 'static,
         A: Future<Output = Result<(), E>> + Send + 'static,
     {
-        super::serve(node, self.name, Cancel::AfterReading, move |from, request, items, outflow| {
-            let (sender, dropped) = ItemSender::of_handler(outflow, items.errors.clone());
-            let (node, handling) =
-                (Arc::clone(&from.0.node), handler(from, request, items, sender));
-            async move {
-                let last = last(&node, handling.await.map(|()| None::<()>))?;
-                if last.1.is_ok() && !dropped.ends_cleanly().await {
-                    return Err(CallError::Failed(
-                        "the sender of its items was dropped before their end".into(),
-                    ));
+        let Self { name, read_ahead, .. } = self;
+        super::serve(
+            node,
+            name,
+            Cancel::AfterReading,
+            read_ahead,
+            move |from, request, items, outflow| {
+                let (sender, dropped) = ItemSender::of_handler(outflow, items.errors.clone());
+                let (node, handling) =
+                    (Arc::clone(&from.0.node), handler(from, request, items, sender));
+                async move {
+                    let last = last(&node, handling.await.map(|()| None::<()>))?;
+                    if last.1.is_ok() && !dropped.ends_cleanly().await {
+                        return Err(CallError::Failed(
+                            "the sender of its items was dropped before their end".into(),
+                        ));
+                    }
+                    Ok(last)
                 }
-                Ok(last)
-            }
-        })
+            },
+        )
     }
 
     /// Like [`serve`](Self::serve), but also passes the handler a clone of `state`.

@@ -60,12 +60,24 @@ use crate::wire::items::Kind;
 #[doc(alias("client_streaming", "file_transfer"))]
 pub struct Upload<Q, T, R, E = String> {
     name: &'static str,
+    read_ahead: Option<usize>,
     types: PhantomData<fn(Q, T, R, E)>,
 }
 
-declaration!(Upload<Q, T, R, E> is TypedStream);
+declaration!(Upload<Q, T, R, E> is TypedStream, read_ahead: None);
 
 impl<Q, T, R, E> Upload<Q, T, R, E> {
+    /// Limits how far the sender gets ahead of a slow reader, in bytes of encoded items. By default that is 4 MiB, or more if the path
+    /// needs it.
+    ///
+    /// The caller's declaration decides. A small value makes `send` follow the handler's pace, so that `finish` waits less.
+    /// The stream's rate is at most `bytes` per RTT. Whatever you
+    /// set, up to 32 KiB and two further items may be buffered, or a `stream_window` with a peer on 0.1.4.
+    #[must_use]
+    pub const fn read_ahead(self, bytes: usize) -> Self {
+        Self { read_ahead: Some(bytes), ..self }
+    }
+
     /// Starts an upload to the node at `to`, which may be this node itself. Await the result, [`send`](Uploading::send) the
     /// items, and call [`finish`](Uploading::finish) to get the response.
     ///
@@ -92,10 +104,16 @@ impl<Q, T, R, E> Upload<Q, T, R, E> {
     where
         E: DeserializeOwned,
     {
-        Opening::new(self.name, Shape::Stream, (node, to), request, |opened, errors| {
-            let response = Response { inflow: opened.inflow, item: None, end: None };
-            Uploading { outflow: opened.outflow, response, errors, types: PhantomData }
-        })
+        Opening::new(
+            self.name,
+            Shape::Stream { read_ahead: self.read_ahead },
+            (node, to),
+            request,
+            |opened, errors| {
+                let response = Response { inflow: opened.inflow, item: None, end: None };
+                Uploading { outflow: opened.outflow, response, errors, types: PhantomData }
+            },
+        )
     }
 
     /// Sets the handler on `node`. The handler gets the caller, the request and a receiver of the items, and returns the
@@ -118,7 +136,7 @@ impl<Q, T, R, E> Upload<Q, T, R, E> {
         F: Fn(Peer, Q, ItemReceiver<T, E>) -> A + Send + Sync + 'static,
         A: Future<Output = Result<R, E>> + Send + 'static,
     {
-        super::serve(node, self.name, Cancel::AtOnce, move |from, request, items, _| {
+        super::serve(node, self.name, Cancel::AtOnce, None, move |from, request, items, _| {
             let (node, handling) = (Arc::clone(&from.0.node), handler(from, request, items));
             async move { last(&node, handling.await.map(Some)) }
         })

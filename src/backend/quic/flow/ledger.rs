@@ -160,6 +160,10 @@ impl Ledger {
         self.streams.get(&id)?.stream.upgrade()
     }
 
+    pub(super) fn set_read_ahead(&mut self, id: u64, bytes: u64) {
+        self.update(id, |account| account.tuner.read_ahead = Some(bytes));
+    }
+
     pub(super) fn lift_window(&mut self, id: u64) {
         self.update(id, |account| {
             account.tuner.lift();

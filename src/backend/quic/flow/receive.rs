@@ -34,6 +34,9 @@ const RESET_CHECK: Duration = Duration::from_millis(250);
 /// The read offset is reported in steps of this fraction of the window.
 const REPORT_STEPS: u64 = 8;
 
+/// However many windows others have, a stream may get one byte of window for so many that were read.
+const READ_PER_WINDOW: u64 = 4;
+
 /// A stream that may have more bytes than this in flight gets a [`Reassembly`]. Ordered reads cost less CPU time.
 const MAX_ORDERED_WINDOW: u64 = 1024 * 1024;
 
@@ -79,8 +82,10 @@ struct State {
     extra: Option<Charge>,
     /// The unread bytes that neither the stream's first window nor `extra` covers.
     backlog: Option<Charge>,
-    /// Whether the stream's owner has ended, and with it the charge for the first window.
-    is_released: bool,
+    /// Those in its first window. `None` while somebody holds a reservation for that.
+    unreserved: Option<Charge>,
+    /// Whether the reader has run out of bytes since the peer's last request for a window.
+    has_waited: bool,
 }
 
 impl Receiver {
@@ -130,6 +135,7 @@ impl Receiver {
                 return Poll::Ready(end.clone().map(|()| false));
             }
             state.reader = Some(cx.waker().clone());
+            state.has_waited = true;
             return Poll::Pending;
         }
         let mut left = max;
@@ -181,6 +187,7 @@ impl ReceiveHalf for Receiver {
         state.buffer = Buffer::default();
         state.reassembly = None;
         state.backlog = None;
+        state.unreserved.iter_mut().for_each(|charge| charge.set(0));
         self.inbound.unregister(&mut state);
         if state.reported > 0 {
             self.inbound.flow.offsets.lock().remove(&self.inbound.id);
@@ -226,12 +233,14 @@ impl Inbound {
         self.state.lock().buffer.len()
     }
 
-    /// Gives up the windows of a stream that has ended, and charges its unread bytes as such.
-    pub(in crate::backend::quic) fn release(&self) {
+    pub(in crate::backend::quic) fn charge_unread(&self) {
         let mut state = self.state.lock();
-        state.is_released = true;
-        self.unregister(&mut state);
-        state.buffer.compact();
+        state.unreserved = self.flow.memory().map(|memory| memory.unread.charge(0));
+        if state.stream.is_none() {
+            // The application may keep these bytes for long, and they need no window any more.
+            self.unregister(&mut state);
+            state.buffer.compact();
+        }
         self.charge_backlog(&mut state);
     }
 
@@ -264,8 +273,10 @@ impl Inbound {
     }
 
     fn charge_backlog(&self, state: &mut State) {
-        let first_window = if state.is_released { 0 } else { INITIAL_WINDOW };
-        let covered = first_window + state.extra.as_ref().map_or(0, Charge::bytes);
+        if let Some(unreserved) = &mut state.unreserved {
+            unreserved.set(INITIAL_WINDOW.min(state.buffer.len() as u64));
+        }
+        let covered = INITIAL_WINDOW + state.extra.as_ref().map_or(0, Charge::bytes);
         let bytes = (state.buffer.len() as u64).saturating_sub(covered);
         match (&mut state.backlog, self.flow.memory()) {
             (Some(backlog), _) => backlog.set(bytes),
@@ -368,16 +379,21 @@ impl Inbound {
         let (Some(extra), Some(terms)) = (&mut state.extra, self.flow.terms.get()) else {
             return 0;
         };
+        // A whole window may arrive in one burst, before any reader can run.
+        let keeps_up =
+            std::mem::take(&mut state.has_waited) || unread <= INITIAL_WINDOW.max(window / 2);
         if wanted < extra.bytes() {
             let needed = state.reassembly.as_ref().map_or(0, |r| r.needed_window(state.consumed));
             extra.shrink_to(wanted.max(unread.max(needed).saturating_sub(window - extra.bytes())));
             // What was not reported yet may be most of the smaller window.
             state.reported = state.consumed;
             self.flow.consumed(self.id, state.consumed);
-        } else if unread <= INITIAL_WINDOW.max(window / 2) && state.stream.is_some() {
-            // Only for a reader that keeps up. For a slow one, a larger window would only hold a longer backlog.
-            // The smallest window arrives in one burst, before any reader can run.
-            extra.grow_towards(wanted.min(terms.max_window.saturating_sub(terms.base_window)));
+        } else if keeps_up && state.stream.is_some() {
+            // For a slow reader, a larger window would only hold a longer backlog.
+            let wanted = wanted.min(terms.max_window.saturating_sub(terms.base_window));
+            extra.grow_towards(wanted);
+            // The windows of streams that have stalled must not starve one that has been read for long.
+            extra.grow_alone_towards(wanted.min(state.consumed / READ_PER_WINDOW));
         }
         extra.bytes()
     }

@@ -291,6 +291,10 @@ impl Outbound {
         self.end.wait().await.clone()
     }
 
+    pub(in crate::backend::quic) fn set_read_ahead(&self, bytes: u64) {
+        self.flow.ledger().set_read_ahead(self.id, bytes);
+    }
+
     pub(in crate::backend::quic) fn lift_window(&self) {
         self.flow.ledger().lift_window(self.id);
     }

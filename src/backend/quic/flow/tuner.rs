@@ -16,6 +16,8 @@ const TARGET: u64 = 4;
 pub(super) struct Tuner {
     /// The window that the path needs. 0 until the stream has needed more than it had.
     target: u64,
+    /// The window that the application has chosen, whatever the path needs.
+    pub(super) read_ahead: Option<u64>,
     /// What the receiver has granted beyond the base.
     extra: u64,
     /// The extra window of the request in flight.
@@ -33,6 +35,7 @@ impl Tuner {
 
     pub(super) fn lift(&mut self) {
         self.target = MAX_EXTRA;
+        self.read_ahead = None;
     }
 
     pub(super) fn extra(&self) -> u64 {
@@ -56,6 +59,7 @@ impl Tuner {
     /// Sets a new target of at most `max`, if `window` is too small for the stream's part of the congestion window. Returns
     /// whether it is.
     pub(super) fn grow(&mut self, window: u64, cwnd: u64, max: u64) -> bool {
+        let max = self.read_ahead.map_or(max, |bytes| bytes.min(max));
         let is_too_small = window < (NEEDED * cwnd).min(max);
         if is_too_small {
             self.target = (TARGET * cwnd).min(max);

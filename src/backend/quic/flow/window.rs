@@ -36,7 +36,7 @@ impl Windows {
             }
             _ => MIN_WINDOW,
         };
-        self.buffer(tuner).max(least).min(self.credit.max_window)
+        tuner.read_ahead.unwrap_or(self.buffer(tuner).max(least)).min(self.credit.max_window)
     }
 
     /// The window on which a stream can count, and which its tuner judges.

@@ -26,7 +26,7 @@ use crate::config::Runtime;
 use crate::error::{CallError, Limit};
 use crate::messaging::rpc::messages::{receive, receive_message};
 use crate::node_state::NodeState;
-use crate::node_state::memory::{Class, SMALL_MESSAGE};
+use crate::node_state::memory::{Class, SMALL_MESSAGE, pausable};
 use crate::peer::Peer;
 use crate::peer::limits::Held;
 use crate::peer::negotiated_link::NegotiatedLink;
@@ -363,6 +363,7 @@ impl Admitted {
             let (from, span) = unstarted.take().ok_or(CallError::Cancelled)?;
             let lookup = || callee.handler(name);
             let handled = pin!(callee.pipeline().handle(name, from, entry, lookup, run, outcome));
+            let handled = pausable(handled, || throttle.backstop());
             nesting::serve(tier, handled).instrument(span).await
         };
         let succeeded = response.as_ref().is_ok_and(|response| !response.is_error());

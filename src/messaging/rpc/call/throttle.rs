@@ -1,10 +1,12 @@
 //! Keeps a method from making responses that cannot be sent.
 //!
-//! A handler that has started may hold the application's locks, so it is never paused. Instead, a call waits before its handler starts:
+//! A handler that has started may hold the application's locks, so a call waits before its handler starts:
 //!
 //! * for a [turn](crate::peer::transfers), while the method's large responses to this peer are late;
 //! * for the memory of a response like the last one, if memory is short. That length is only a guess. So the call waits only while
 //!   the method has responses that are not sent yet, which leave without the help of any handler.
+//!
+//! In a burst all handlers have started before the first response shows its length. The [`Backstop`] is for those.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -23,7 +25,7 @@ use crate::backend::{BidiError, SendHalf};
 use crate::error::Limit;
 use crate::messaging::rpc::messages::{keeping, parts_of, write_all};
 use crate::node_state::NodeState;
-use crate::node_state::memory::{Charge, Holder};
+use crate::node_state::memory::{Backstop, Charge, Holder};
 use crate::peer::PeerCore;
 use crate::peer::limits::{Held, ResponseMemory};
 use crate::peer::permits::Permit;
@@ -73,7 +75,7 @@ impl Throttle<'_> {
     fn expected(self) -> (Arc<Holder>, u64) {
         let of_name = self.peer.limits().incoming.calls_of(self.name);
         (
-            Arc::clone(of_name.responses(&self.peer.memory)),
+            Arc::clone(&of_name.responses(&self.peer.memory).holder),
             of_name.response_len.load(Relaxed) as u64,
         )
     }
@@ -87,8 +89,16 @@ impl Throttle<'_> {
     /// The memory for a response of the likely length. A peer without unsent responses does not wait because of that guess.
     fn try_reserve(self) -> Option<Charge> {
         let (holder, len) = self.expected();
-        let is_first = holder.held() == 0 && holder.has_room(0);
-        if is_first { Some(holder.charge(len)) } else { holder.try_charge(len) }
+        holder.try_charge_first(len)
+    }
+
+    /// What may pause the running handler. Raft's never are, because the application's calls may wait for them.
+    pub(super) fn backstop(self) -> Option<Arc<Backstop>> {
+        if !self.peer.memory.account.is_nearly_full() || self.tier == Tier::Reserved {
+            return None;
+        }
+        let of_name = self.peer.limits().incoming.calls_of(self.name);
+        Some(Arc::clone(of_name.responses(&self.peer.memory)))
     }
 
     fn lacks_memory(self) -> bool {
@@ -111,7 +121,7 @@ impl Throttle<'_> {
             while !self.unsent.is_closed() {
                 tokio::select! {
                     biased;
-                    memory = holder.charge_when_free(len) => return Some(memory),
+                    memory = holder.wait_for(len, || holder.try_charge_first(len)) => return Some(memory),
                     () = self.unsent.closed() => {}
                 }
             }
@@ -178,11 +188,12 @@ impl Throttle<'_> {
         let of_name = limits.calls_of(self.name);
         of_name.response_len.store(len, Relaxed);
         drop(memory);
-        let holder = of_name.responses(&self.peer.memory);
+        let responses = of_name.responses(&self.peer.memory);
+        let holder = &responses.holder;
         let memory = Box::new(ResponseMemory {
             _own: holder.charge(message.buf.len() as u64),
             _shared: message.shared_mut().map(|part| holder.charge_shared(part)),
-            _unsent: self.unsent.subscribe(),
+            _unsent: [self.unsent.subscribe(), responses.hold()],
         });
         // Only now, so that the method's next call sees this response.
         drop(running);

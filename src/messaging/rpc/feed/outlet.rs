@@ -9,13 +9,14 @@ use std::time::Duration;
 use futures_core::Stream;
 use futures_util::stream;
 use serde::Serialize;
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::{coop, yield_now};
 use tokio::time::{Instant, timeout_at};
 
 use super::batch::Batch;
 use crate::error::CallError;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
+use crate::node_state::memory::{Backstop, pausable};
 use crate::node_state::{Load, NodeState, OpenSubscription, SMALL_BATCH_BYTES};
 use crate::payload::cbor::Arrays;
 use crate::peer::pipeline::intercept::Failure;
@@ -39,12 +40,14 @@ const ITEMS_PER_CLOCK: u32 = 16;
 /// The sending side of one subscription.
 pub(crate) struct Out {
     pub(crate) node: Arc<NodeState>,
-    writer: FrameWriter,
+    pub(crate) writer: FrameWriter,
     /// The cost of all items so far.
     used: u64,
     /// The cost up to which the subscriber takes items, if it counts them. Others rely on their stream's flow control.
     credit: Option<watch::Receiver<u64>>,
     arrays: Arrays,
+    /// A permit of its peer's `exempt_feed`.
+    exemption: Option<OwnedSemaphorePermit>,
     /// The length of the last batch. The next one is likely to be the same.
     batch_len: usize,
     /// Whether the last batch has ended because the stream was pending.
@@ -80,6 +83,7 @@ impl Out {
             used: 0,
             credit,
             arrays,
+            exemption: None,
             batch_len: 0,
             is_pending: false,
             was_idle: true,
@@ -137,7 +141,8 @@ impl Out {
         loop {
             let next = async {
                 self.ready().await;
-                self.next_item(items.as_mut()).await
+                let backstop = self.backstop();
+                pausable(pin!(self.next_item(items.as_mut())), backstop).await
             };
             // Sending is outside of this, so that no item is dropped.
             let next = tokio::select! {
@@ -211,6 +216,19 @@ impl Out {
         }
         if !self.writer.may_join(self.batch_len) {
             drop(self.writer.vacancy().await);
+        }
+    }
+
+    /// What may pause the stream before its next item. One subscription whose last item has just left is exempt.
+    fn backstop(&mut self) -> impl Fn() -> Option<Arc<Backstop>> + use<> {
+        let memory = Arc::clone(&self.writer.memory);
+        let needs_exemption = self.used > 0 && memory.account.is_nearly_full();
+        let exemption = || Arc::clone(&memory.exempt_feed).try_acquire_owned().ok();
+        let held = self.exemption.take();
+        self.exemption = if needs_exemption { held.or_else(exemption) } else { None };
+        let may_pause = self.exemption.is_none();
+        move || {
+            (may_pause && memory.account.is_nearly_full()).then(|| Arc::clone(&memory.unsent_items))
         }
     }
 

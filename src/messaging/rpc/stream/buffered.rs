@@ -21,6 +21,10 @@ impl Buffered {
         Self { reader, bytes: Vec::new(), at: 0 }
     }
 
+    pub(crate) fn capacity(&self) -> usize {
+        self.bytes.capacity()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }

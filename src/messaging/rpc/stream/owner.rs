@@ -26,6 +26,6 @@ impl Owner {
 
 impl Drop for Owner {
     fn drop(&mut self) {
-        self.monitor.release();
+        self.monitor.charge_unread();
     }
 }

@@ -25,7 +25,13 @@ use crate::peer::permits::Permit;
 use crate::peer::pipeline::nesting;
 use crate::wire::bidi::{MAX_OPENING, Tier, read_opening};
 use crate::wire::flow::INITIAL_WINDOW;
-use crate::wire::items::FEED_STREAM;
+use crate::wire::items::{FEED_STREAM, GRPC_STREAMS};
+
+/// The task of a stream's handler, and the stream's state in the backend.
+pub(crate) const STREAM_BYTES: u64 = 6 * 1024;
+
+/// What tonic allocates for each direction of a streaming RPC.
+pub(crate) const TONIC_BUFFER_BYTES: u64 = 8 * 1024;
 
 /// A peer that finishes its direction and drops the stream has either completed an upload, or left a subscription. For so
 /// long the handler counts as busy with an upload, and keeps its permit.
@@ -77,8 +83,13 @@ impl<L: BackendLink> Arrived<L> {
         let from = negotiated.sender().with_opening(extensions);
         let stream = Unaccepted { raw, in_use: Arc::new(in_use), name: name.into(), from };
         // A subscription runs beyond `max_streams`, and its subscriber sends nothing after the request.
-        let (tier, window) =
-            if name == FEED_STREAM { (Tier::Spare, 0) } else { (tier, INITIAL_WINDOW) };
+        let (tier, bytes) = match name {
+            FEED_STREAM => (Tier::Spare, STREAM_BYTES),
+            _ if name.starts_with(GRPC_STREAMS) => {
+                (tier, STREAM_BYTES + INITIAL_WINDOW + 2 * TONIC_BUFFER_BYTES)
+            }
+            _ => (tier, STREAM_BYTES + INITIAL_WINDOW),
+        };
         let incoming = Incoming {
             peer: Arc::clone(peer),
             monitor,
@@ -87,7 +98,7 @@ impl<L: BackendLink> Arrived<L> {
             opener_retries: false,
             own_streams: negotiated.extensions.own_streams,
         };
-        let charge = peer.memory.admit_stream(window);
+        let charge = peer.memory.admit_stream(bytes);
         Some(Self { stream, incoming, owner, link: link.clone(), dropped, charge })
     }
 

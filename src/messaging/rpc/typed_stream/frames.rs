@@ -63,17 +63,22 @@ struct Intake {
     /// Set when the frame that is being read begins to wait for memory, or to hold it.
     is_leasing: AtomicBool,
     is_zero_copy: AtomicBool,
+    /// For the frames that were read last and the bytes after them, until the application asks for more.
+    unread: Mutex<Charge>,
 }
 
 impl Intake {
     fn read(self: Arc<Self>, reader: Option<Buffered>) -> Reading {
         Box::pin(async move {
             let Some(mut reader) = reader else { return shut_down() };
+            self.unread.lock().set(reader.capacity() as u64);
             let lease = |len| self.lease(len);
             let run = match self.is_zero_copy.load(Relaxed) {
                 true => zero_copy::read(&mut reader, &self.memory.account, lease).await,
                 false => Run::read_reserving(&mut reader, MAX_FRAME, lease).await,
             };
+            let len = run.iter().flatten().map(Run::len).sum::<usize>();
+            self.unread.lock().set((len + reader.capacity()) as u64);
             (run, Some(reader))
         })
     }
@@ -110,6 +115,7 @@ pub(crate) fn split(stream: ByteStream) -> (FrameReader, FrameWriter) {
         runtime: peer.node.runtime.clone(),
         is_leasing: false.into(),
         is_zero_copy: false.into(),
+        unread: Mutex::new(peer.memory.unread.charge(0)),
     });
     let (reader, writer) = stream.into_split();
     let mut writer = FrameWriter::new(Some(writer), &peer);
@@ -129,6 +135,12 @@ impl Source for Parser {
         let (run, reader) = ready!(polled);
         if let (Err(_), Some(reader)) = (&run, &reader) {
             self.limit = reader.reader.limit();
+        }
+        if let (Ok(Some(run)), Some(reader)) = (&run, &reader)
+            && run.headers().nth(1).is_none()
+        {
+            // The application takes the only frame now.
+            self.intake.unread.lock().set(reader.capacity() as u64);
         }
         *reading = Arc::clone(&self.intake).read(reader);
         Poll::Ready(run.map_err(call_error))

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::{OwnedMappedMutexGuard, OwnedMutexGuard};
+use tokio::sync::{OwnedMappedMutexGuard, OwnedMutexGuard, watch};
 use tokio::task::JoinSet;
 use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
@@ -15,7 +15,7 @@ use crate::backend::StreamMonitor;
 use crate::error::CallError;
 use crate::messaging::rpc::stream::{StreamWriter, call_error};
 use crate::node_state::NodeState;
-use crate::node_state::memory::Charge;
+use crate::node_state::memory::{Charge, PeerMemory};
 use crate::peer::PeerCore;
 use crate::util::sync::Mutex;
 use crate::wire::frame::CHUNK;
@@ -37,6 +37,7 @@ pub(crate) struct FrameWriter {
     /// `None` unless it has a byte stream of its own.
     pub(crate) monitor: Option<Arc<dyn StreamMonitor>>,
     pub(crate) node: Arc<NodeState>,
+    pub(crate) memory: Arc<PeerMemory>,
 }
 
 struct Background {
@@ -50,6 +51,10 @@ struct Background {
     writing: usize,
     /// For `writing` and `joined`.
     memory: Charge,
+    /// Set while the task runs.
+    unsent: Option<watch::Receiver<()>>,
+    /// The most bytes of frames that are encoded together, or that join.
+    max_batch: usize,
 }
 
 impl Background {
@@ -62,7 +67,8 @@ impl Background {
     fn has_room(&self, len: usize, max: usize) -> bool {
         let Some(joined) = &self.joined else { return false };
         let len = joined.len() + len;
-        len <= max && (len <= joined.capacity().max(SMALL_FRAME_BYTES) || self.has_memory())
+        len <= max.min(self.max_batch)
+            && (len <= joined.capacity().max(SMALL_FRAME_BYTES) || self.has_memory())
     }
 
     /// Returns `false` if the task has ended.
@@ -78,14 +84,14 @@ impl Background {
         let frames = self.joined.take().filter(|frames| !frames.is_empty());
         self.joined = frames.is_some().then(Vec::new);
         self.writing = frames.as_ref().map_or(0, Vec::capacity);
+        self.unsent.take_if(|_| frames.is_none());
         self.update_charge();
         frames
     }
 
-    /// A longer buffer has a single large item, which counts as the application's memory.
     fn update_charge(&mut self) {
         let joined = self.joined.as_ref().map_or(0, Vec::capacity);
-        self.memory.set((self.writing.min(CHUNK) + joined.min(CHUNK)) as u64);
+        self.memory.set((self.writing + joined) as u64);
     }
 }
 
@@ -102,14 +108,24 @@ impl FrameWriter {
             joined: None,
             written_at: None,
             writing: 0,
-            memory: peer.memory.unsent_items.charge(0),
+            memory: peer.memory.unsent_items.holder.charge(0),
+            unsent: None,
+            max_batch: usize::MAX,
         };
         Self {
             monitor: None,
             writer: Arc::new(writer.into()),
             background: Arc::new(Mutex::new(background)),
             node: Arc::clone(&peer.node),
+            memory: Arc::clone(&peer.memory),
         }
+    }
+
+    /// Lets it get about so many `bytes` ahead of the peer's reader, instead of the default.
+    pub(crate) fn set_read_ahead(&self, bytes: Option<usize>) {
+        let Some(bytes) = bytes else { return };
+        self.background.lock().max_batch = bytes.max(1);
+        self.monitor.iter().for_each(|monitor| monitor.set_read_ahead(bytes));
     }
 
     /// Waits until the last frame is written.
@@ -154,7 +170,8 @@ impl FrameWriter {
 
     /// How many bytes of frames to encode together, of which the caller would like `wanted`. Flow control may hold all of them back.
     pub(crate) fn batch_limit(&self, wanted: usize) -> usize {
-        if self.background.lock().has_memory() { wanted } else { SMALL_FRAME_BYTES }
+        let background = self.background.lock();
+        background.max_batch.min(if background.has_memory() { wanted } else { SMALL_FRAME_BYTES })
     }
 
     /// Sends `frames` after those that are held back, without waiting. The caller must be the stream's only sender.
@@ -236,6 +253,7 @@ impl Vacancy<'_> {
         let mut background = of.background.lock();
         background.joined = Some(joined);
         background.writing = len;
+        background.unsent = Some(of.memory.unsent_items.hold());
         background.update_charge();
         while background.task.try_join_next().is_some() {}
         background.task.spawn_on(write, &of.node.runtime);

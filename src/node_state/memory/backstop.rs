@@ -1,0 +1,67 @@
+//! Pauses running handlers whose output would otherwise exceed the total.
+//!
+//! A paused handler may hold the application's locks, so this is the last resort. It applies only while the account is overfull, and
+//! only to handlers whose earlier output is still unsent. That output leaves without the help of any handler.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::Poll;
+
+use tokio::sync::{Mutex, watch};
+
+use super::Holder;
+use crate::node_state::decisions::log_decision;
+
+/// For the output that one holder is charged with.
+#[derive(Debug)]
+pub(crate) struct Backstop {
+    pub(crate) holder: Arc<Holder>,
+    /// Each unsent message holds a receiver. The holder may also have reservations, which only a handler can use up.
+    unsent: watch::Sender<()>,
+    /// Only the first paused handler waits for memory, so that a release wakes one task.
+    paused: Mutex<()>,
+}
+
+impl Backstop {
+    pub(super) fn new(holder: Arc<Holder>) -> Arc<Self> {
+        Arc::new(Self { holder, unsent: watch::Sender::default(), paused: Mutex::new(()) })
+    }
+
+    /// Counts a message as unsent until the result is dropped.
+    pub(crate) fn hold(&self) -> watch::Receiver<()> {
+        self.unsent.subscribe()
+    }
+
+    pub(crate) fn applies(&self) -> bool {
+        self.holder.is_overfull() && !self.unsent.is_closed()
+    }
+
+    async fn pause(&self) {
+        log_decision!(state = self.holder.describe(0), "pausing a handler for lack of memory");
+        let _first = self.paused.lock().await;
+        tokio::select! {
+            biased;
+            () = self.unsent.closed() => {}
+            () = self.holder.relieved() => {}
+        }
+    }
+}
+
+/// Runs `handler`, but pauses before a poll if `backstop` returns one that [applies](Backstop::applies).
+pub(crate) async fn pausable<F: Future>(
+    mut handler: Pin<&mut F>,
+    backstop: impl Fn() -> Option<Arc<Backstop>>,
+) -> F::Output {
+    loop {
+        let polled = poll_fn(|cx| match backstop().filter(|backstop| backstop.applies()) {
+            Some(backstop) => Poll::Ready(Err(backstop)),
+            None => handler.as_mut().poll(cx).map(Ok),
+        });
+        match polled.await {
+            Ok(output) => return output,
+            // Boxed, to keep the future of every call small.
+            Err(backstop) => Box::pin(backstop.pause()).await,
+        }
+    }
+}
