@@ -9,7 +9,6 @@
 //! * The buffers of large messages that are kept for reuse: a 16th of the total, and at most 32 MiB.
 //! * Raw gossip that waits for a full inbox beside a gossip topic: `gossip_budget` from each peer, or one larger message.
 //! * A buffer of up to 160 KiB in each thread that sends messages of topics.
-//! * One batch of items for each subscription of a peer on 0.1.4. A batch has at most 60 kB plus one item.
 //! * Up to 16 384 interceptors that have outlived their requests.
 //! * For a peer on 0.1.0, QUIC's buffers: up to 2.5 windows for each stream. For one on 0.1.1, a converted copy of each typed message.
 //!

@@ -120,8 +120,9 @@ pub enum Limit {
     /// [`Method::max_concurrency`](crate::Method::max_concurrency) at the peer.
     #[error("too many calls in flight: the method's max_concurrency is reached at the peer")]
     MaxConcurrency,
-    /// The peer's [`total_memory`](crate::ConfigBuilder::total_memory).
-    #[error("too many calls in flight: the peer's total_memory is exhausted")]
+    /// The peer's [`total_memory`](crate::ConfigBuilder::total_memory). For a stream, it may also be this node's, if the streams with
+    /// that peer have too many unread items.
+    #[error("too many calls or streams: total_memory is exhausted")]
     TotalMemory,
     /// [`max_streams`](crate::ConfigBuilder::max_streams) of either node.
     #[error("too many open streams: max_streams is reached")]

@@ -3,7 +3,7 @@
 //! * `generate` draws a `program` from a seed.
 //! * `application` runs it, on the `model` or on the `library` and its `nodes`, and `compare` judges the times.
 //! * `faults` runs such a program after crashes, partitions and cancellations, while the application keeps its handles.
-//! * `limits`, `memory`, `shortage`, `streams`, `feeds`, `bursts`, `fans`, `saturation`, `outages`, `kept` and `moves` have written programs, with exact expectations.
+//! * The other modules have written programs, with exact expectations.
 
 mod application;
 mod bursts;
@@ -23,7 +23,9 @@ mod nodes;
 mod outages;
 mod program;
 mod saturation;
+mod shared_feeds;
 mod shortage;
+mod stream_handlers;
 mod streams;
 
 use std::time::Duration;

@@ -1,13 +1,14 @@
 //! A short outage is no overload: the calls that queue meanwhile succeed afterwards.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use cluster_quic::group::Group;
 use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::{Config, Method};
-use tokio::sync::Barrier;
+use tokio::sync::{Barrier, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::MS;
 
@@ -97,4 +98,44 @@ async fn lockstep_rounds_succeed_after_one_has_timed_out() {
         successes.push(calls.join_all().await.into_iter().flatten().count());
     }
     assert_eq!(successes, [0, PARTICIPANTS, PARTICIPANTS, PARTICIPANTS]);
+}
+
+/// The worker does 1000 jobs a second, including the cancelled ones. So each lifted brake would add seconds to its backlog.
+#[tokio::test(start_paused = true)]
+async fn a_brake_holds_until_the_peer_has_worked_off_its_backlog() {
+    const JOB: Method<(), ()> = Method::new("job");
+    let simulation = Simulation::new(1, Link::new().delay(MS(1)));
+    let start = |host| simulation.start(Config::builder("test").build().unwrap(), host).unwrap();
+    let [client, server] = ["client", "server"].map(start);
+    let (jobs, mut queue) = tokio::sync::mpsc::unbounded_channel::<oneshot::Sender<()>>();
+    let mut tasks = JoinSet::new();
+    tasks.spawn(async move {
+        while let Some(done) = queue.recv().await {
+            sleep(MS(1)).await;
+            let _ = done.send(());
+        }
+    });
+    JOB.serve_with(&server, jobs, async |jobs, _, ()| {
+        let (done, finished) = oneshot::channel();
+        jobs.send(done).unwrap();
+        finished.await.map_err(|error| error.to_string())
+    })
+    .unwrap();
+    let successes = Arc::new(AtomicUsize::new(0));
+    for _ in 0..8000 {
+        let (client, to) = (client.clone(), server.address().clone());
+        let successes = Arc::clone(&successes);
+        tasks.spawn(async move {
+            loop {
+                match JOB.call(&client, &to, &()).within(MS(1000)).await {
+                    Ok(()) => _ = successes.fetch_add(1, Relaxed),
+                    Err(_) => sleep(MS(100)).await,
+                }
+            }
+        });
+    }
+    sleep(MS(12_000)).await;
+    successes.store(0, Relaxed);
+    sleep(MS(2000)).await;
+    assert!(successes.load(Relaxed) > 1800, "{successes:?}");
 }

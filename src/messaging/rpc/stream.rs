@@ -28,7 +28,7 @@ use crate::util::tasks::{after, consume_budget, has_passed};
 use crate::wire::bidi::{self, MAX_NAME, Tier};
 use crate::wire::control::Extensions;
 pub(crate) use buffered::Buffered;
-use halves::InUse;
+use halves::Ties;
 pub(crate) use halves::call_error;
 pub use halves::{StreamReader, StreamWriter};
 use opening::while_polled;
@@ -165,8 +165,8 @@ impl Peer {
             return Err(StreamError::NameTooLong(name.len()));
         }
         let attempt = || self.clone().open(name.into(), context.clone(), tier, deadline);
-        let raw = while_polled(&self.0.node.runtime, attempt).await?;
-        Ok(ByteStream::new(raw, None, name.into(), self.clone().for_handler()))
+        let (raw, ties) = while_polled(&self.0.node.runtime, attempt).await?;
+        Ok(ByteStream::new(raw, ties, name.into(), self.clone().for_handler()))
     }
 
     /// Cancel-safe.
@@ -176,7 +176,7 @@ impl Peer {
         context: CallContext,
         tier: Tier,
         deadline: Instant,
-    ) -> Result<RawStream, StreamError> {
+    ) -> Result<(RawStream, Ties), StreamError> {
         let peer = &*self.0;
         let is_reserved = tier == Tier::Reserved;
         if peer.gossip.is_closed() && !is_reserved {
@@ -217,9 +217,9 @@ impl Peer {
                 // If this fails, the caller learns why from the stream itself.
                 let _ = write_all(&mut *raw.send, first.freeze()).await;
                 raw.monitor.charge_unread();
-                let guard = (permit, charge, of_link, limits.unfinished.subscribe());
-                peer.node.runtime.spawn(Owner::new(&raw, guard).run());
-                return Ok(raw);
+                let owner = Owner::new(&raw, (charge, limits.unfinished.subscribe()));
+                let ties = owner.spawn(&peer.node.runtime, (permit, of_link));
+                return Ok((raw, ties));
             }
         };
         timeout_at(deadline, opened).await.unwrap_or_else(|_| {
@@ -234,9 +234,9 @@ impl Peer {
 }
 
 impl ByteStream {
-    fn new(raw: RawStream, in_use: Option<InUse>, name: Box<str>, peer: Peer) -> Self {
+    fn new(raw: RawStream, ties: Ties, name: Box<str>, peer: Peer) -> Self {
         let extensions = raw.extensions;
-        let (reader, writer) = halves::split(raw, in_use);
+        let (reader, writer) = halves::split(raw, ties);
         Self { reader, writer, name, peer, extensions }
     }
 

@@ -3,18 +3,15 @@
 //! Many calls in flight are no overload by themselves: they may be long polls, or wait for each other. They are one if they queue at
 //! the peer for so long that callers give up. Then the excess has to wait at the caller, where it can be shed.
 //!
-//! Calls that wait for each other miss their deadlines in the same way, and none of them can succeed under the brake. So only a success
-//! shows that the brake helps. Without one it is lifted after a *round*, which is the life of one call. If calls go on failing, it
-//! holds for ever more rounds, because the peer may need that long to work off its backlog.
+//! Calls that wait for each other cannot succeed under the brake, and they miss their deadlines too. But they miss them all together,
+//! whereas a queue serves calls up to the end. So a brake that was applied without that sign is on trial. If no call succeeds, it is
+//! lifted after a *round*, which is the life of one call. Each further trial is twice as long, so that a peer can work off a backlog.
 
 use tokio::time::Instant;
 
 /// Late calls apply the brake once they have filled a bucket of this size. Each adds [`MISS_WEIGHT`], and each success takes 1.
 const BUCKET: u32 = 16;
 const MISS_WEIGHT: u32 = 4;
-
-/// The most rounds for which the brake holds without a success.
-const MAX_ROUNDS: u32 = 8;
 
 #[derive(Default)]
 pub(super) struct Brake {
@@ -23,6 +20,8 @@ pub(super) struct Brake {
     /// The level of the bucket.
     missed: u32,
     last_success: Option<Instant>,
+    /// Whether late calls have shown a queue at the peer.
+    pub(super) has_seen_queue: bool,
     /// When the present round began. Calls that began earlier say nothing about the brake's present state.
     round_began: Option<Instant>,
     /// For how many rounds it holds without a success, and how many of them have failed.
@@ -52,10 +51,6 @@ impl Brake {
         self.failed_rounds = 0;
     }
 
-    pub(super) fn has_succeeded_since(&self, time: Instant) -> bool {
-        self.last_success > Some(time)
-    }
-
     /// A call was late in a way that shows an overload, while more than `limit` were in flight.
     pub(super) fn on_miss(&mut self, limit: u32, began: Instant, now: Instant) {
         if self.limit.is_none() && Some(began) < self.round_began {
@@ -68,33 +63,40 @@ impl Brake {
         }
     }
 
-    /// A call was late, and none has succeeded since it `began`.
-    pub(super) fn on_failure(&mut self, began: Instant, now: Instant) {
-        if self.limit.is_none() || Some(began) < self.round_began {
-            return;
+    /// A call that `began` then has missed its deadline. Returns whether none has succeeded meanwhile.
+    pub(super) fn on_deadline_passed(&mut self, began: Instant, now: Instant) -> bool {
+        self.has_seen_queue |= self.last_success > Some(began + (now - began) / 2);
+        if self.last_success > Some(began) {
+            return false;
+        }
+        if self.limit.is_none() || self.has_seen_queue || Some(began) < self.round_began {
+            return true;
         }
         self.round_began = Some(now);
         self.failed_rounds += 1;
         if self.failed_rounds >= self.rounds {
-            self.lift_unproven(now);
+            self.end_trial(now);
         }
+        true
     }
 
     /// No call waits at the caller. That alone does not end an overload, because callers pause after their failures.
     pub(super) fn on_empty_queue(&mut self, in_flight: u32, now: Instant) {
         self.limit.take_if(|limit| self.missed == 0 && in_flight < *limit / 2);
+        self.has_seen_queue &= self.limit.is_some() || in_flight > 0;
         // But a single burst that has failed is none either.
-        let is_first = self.rounds == 0 && self.last_success < self.round_began;
-        if self.limit.is_some() && in_flight == 0 && is_first {
-            self.lift_unproven(now);
+        let is_first_trial =
+            self.rounds == 0 && !self.has_seen_queue && self.last_success < self.round_began;
+        if self.limit.is_some() && in_flight == 0 && is_first_trial {
+            self.end_trial(now);
         }
     }
 
-    fn lift_unproven(&mut self, now: Instant) {
+    fn end_trial(&mut self, now: Instant) {
         *self = Self {
             last_success: self.last_success,
             round_began: Some(now),
-            rounds: (2 * self.rounds).clamp(1, MAX_ROUNDS),
+            rounds: self.rounds.saturating_mul(2).max(1),
             ..Self::default()
         };
     }

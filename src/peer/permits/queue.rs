@@ -204,24 +204,17 @@ impl<W> Queue<W> {
         now: Instant,
     ) {
         let successes = self.estimates.nearest(budget);
-        if !successes.is_some_and(|successes| successes.has_grown_to(now - sent)) {
-            return;
-        }
-        if !self.brake.has_succeeded_since(sent) {
-            self.brake.on_failure(sent, now);
-        }
-        if self.in_flight > limit {
+        if self.in_flight > limit
+            && successes.is_some_and(|successes| successes.has_grown_to(now - sent))
+        {
+            self.brake.has_seen_queue = true;
             self.brake.on_miss(limit, sent, now);
         }
     }
 
     /// A call that `began` then has missed its deadline. If none has succeeded meanwhile, a brake costs no goodput.
     pub(super) fn on_deadline_passed(&mut self, began: Instant, limit: u32, now: Instant) {
-        if self.brake.has_succeeded_since(began) {
-            return;
-        }
-        self.brake.on_failure(began, now);
-        if self.in_flight > limit {
+        if self.brake.on_deadline_passed(began, now) && self.in_flight > limit {
             self.brake.on_miss(limit, began, now);
         }
     }

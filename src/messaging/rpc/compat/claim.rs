@@ -32,15 +32,19 @@ impl Claim {
         let request = (Kind::Subscribe, request.freeze());
         let items = subscribe(&self.clients, &self.peer, super::GRPC_STREAM, request, true)?;
         let node = Arc::clone(&self.peer.0.node);
-        Ok(FrameReader::new((items, self)).of_subscription(&node))
+        Ok(FrameReader::new(Redeemed { items, claim: self }).of_subscription(&node))
     }
 }
 
-impl Source for (Items, Claim) {
+struct Redeemed {
+    items: Items,
+    claim: Claim,
+}
+
+impl Source for Redeemed {
     fn poll_run(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Run>, CallError>> {
-        let (items, claim) = self;
-        let run = ready!(items.poll_run(cx))?;
-        claim.token = None;
+        let run = ready!(self.items.poll_run(cx))?;
+        self.claim.token = None;
         // The server has restarted, or has waited for the claim in vain. In each case the handler has run.
         if run.iter().flat_map(Run::headers).any(|header| header.kind == Kind::NoHandler) {
             return Poll::Ready(Err(CallError::ConnectionLost(AssociationError::Reset)));

@@ -157,6 +157,7 @@ struct Entry {
     /// `None` once its last frame has come, and for a subscription to the node itself, which the server counts.
     open: Option<OpenSubscription>,
     finite: Option<watch::Receiver<()>>,
+    window: Option<Window>,
 }
 
 /// The frames of one subscription.
@@ -164,7 +165,6 @@ pub(super) struct Items {
     client: Arc<Client>,
     id: u64,
     runs: mpsc::UnboundedReceiver<Run>,
-    window: Window,
 }
 
 pub(super) fn subscribe(
@@ -189,25 +189,13 @@ pub(super) fn subscribe(
         // A shutdown waits for the streams of gRPC only after it has begun to refuse calls, or new ones would keep it waiting.
         let open = (!is_own).then(|| OpenSubscription::new(node, finite && !is_grpc));
         let finite = finite.then(|| table.finite.subscribe());
-        table
-            .open
-            .insert(id, Entry { runs: sender, granted: WINDOW, used: 0, others: 0, open, finite });
+        let window = Some(Window::new(peer.0.memory.windows.charge(0), Instant::now().into_std()));
+        let entry =
+            Entry { runs: sender, granted: WINDOW, used: 0, others: 0, open, finite, window };
+        table.open.insert(id, entry);
         let _ = client.frames.send(Frame::new(kind, id, request));
-        let window = Window::new(peer.0.memory.windows.charge(0), Instant::now().into_std());
-        Ok(Items { client: Arc::clone(client), id, runs, window })
+        Ok(Items { client: Arc::clone(client), id, runs })
     })
-}
-
-impl Items {
-    fn grant(&mut self) {
-        let Client { peer, frames, table } = &*self.client;
-        let Some(more) = self.window.credit(Instant::now().into_std(), peer.0.rtt()) else {
-            return;
-        };
-        table.lock().open.entry(self.id).and_modify(|entry| entry.granted += more);
-        let body = Bytes::copy_from_slice(&more.to_be_bytes());
-        let _ = frames.send(Frame::new(Kind::Credit, self.id, body));
-    }
 }
 
 impl Source for Items {
@@ -217,8 +205,15 @@ impl Source for Items {
             let shut_down = CallError::ConnectionLost(AssociationError::ShuttingDown);
             return Poll::Ready(Err(ended.unwrap_or(shut_down)));
         };
-        if self.window.on_read(run.headers().map(Header::cost).sum()) {
-            self.grant();
+        let (now, rtt) = (Instant::now().into_std(), self.client.peer.0.rtt());
+        if let Some(Entry { window: Some(window), granted, .. }) =
+            self.client.table.lock().open.get_mut(&self.id)
+            && window.on_read(run.headers().map(Header::cost).sum())
+            && let Some(more) = window.credit(now, rtt)
+        {
+            *granted += more;
+            let body = Bytes::copy_from_slice(&more.to_be_bytes());
+            let _ = self.client.frames.send(Frame::new(Kind::Credit, self.id, body));
         }
         Poll::Ready(Ok(Some(run)))
     }

@@ -1,6 +1,7 @@
 //! Writes the frames of many subscriptions to one byte stream. Each subscription sees a sending direction of its own.
 
 use std::io;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
@@ -10,10 +11,11 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::backend::{BidiError, SendHalf, Traffic};
 use crate::messaging::rpc::stream::StreamWriter;
+use crate::node_state::memory::{Charge, Holder};
 use crate::wire::items::{Kind, assign_id};
 
-/// Whole frames of one subscription, and what tells it that they are written.
-pub(super) type Frames = (Bytes, oneshot::Sender<()>);
+/// Whole frames of one subscription, their memory, and what tells the subscription that they are written.
+pub(super) type Frames = (Bytes, Charge, oneshot::Sender<()>);
 
 /// Unbounded, because each subscription has only one entry in them.
 #[derive(Clone)]
@@ -36,8 +38,11 @@ pub(super) async fn write(
             Some(next) = accepted.recv() => (Some(next), true),
             next = items.recv() => (next, false),
         };
-        let Some((frames, _written)) = next else { return writer.shutdown().await };
-        writer.write_all(&frames).await?;
+        let Some((frames, _memory, written)) = next else { return writer.shutdown().await };
+        // Unless the subscription is cancelled.
+        if !written.is_closed() {
+            writer.write_all(&frames).await?;
+        }
         if is_urgent || items.is_empty() {
             writer.flush().await?;
         }
@@ -48,6 +53,7 @@ pub(super) async fn write(
 pub(super) struct Share {
     id: u64,
     queues: Queues,
+    memory: Arc<Holder>,
     /// The beginning of a frame.
     partial: BytesMut,
     /// Closes when the last frames are written.
@@ -55,8 +61,8 @@ pub(super) struct Share {
 }
 
 impl Share {
-    pub(super) fn new(id: u64, queues: Queues) -> Self {
-        Self { id, queues, partial: BytesMut::new(), written: None }
+    pub(super) fn new(id: u64, queues: Queues, memory: Arc<Holder>) -> Self {
+        Self { id, queues, memory, partial: BytesMut::new(), written: None }
     }
 }
 
@@ -80,7 +86,9 @@ impl SendHalf for Share {
             let is_accepted = frames[0] == Kind::Accepted as u8;
             let queue = if is_accepted { &self.queues.accepted } else { &self.queues.items };
             let (notice, written) = oneshot::channel();
-            queue.send((frames, notice)).map_err(|_| BidiError::Reset(0))?;
+            queue
+                .send((frames, self.memory.charge(len as u64), notice))
+                .map_err(|_| BidiError::Reset(0))?;
             self.written = Some(written);
         }
         Poll::Ready(Ok(()))

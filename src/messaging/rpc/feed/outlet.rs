@@ -185,7 +185,13 @@ impl Out {
             if self.used >= limit {
                 return Err(Interrupted);
             }
-            timeout_at(deadline, self.ready()).await.map_err(|_| Interrupted)?;
+            if self.credit.is_some() {
+                // Only its credit shows a slow subscriber. The stream that it shares is merely busy.
+                timeout_at(deadline, self.credited()).await.map_err(|_| Interrupted)?;
+                self.ready().await;
+            } else {
+                timeout_at(deadline, self.ready()).await.map_err(|_| Interrupted)?;
+            }
             let ready = poll_fn(|cx| match items.as_mut().poll_next(cx) {
                 // Without a budget, even a full channel is pending.
                 Poll::Pending if coop::has_budget_remaining() => Poll::Ready(Err(Interrupted)),
@@ -205,17 +211,18 @@ impl Out {
     /// Waits until flow control permits another item. A pending stream may be making one, and may hold the application's locks
     /// until it is polled again. So that item is permitted in any case.
     async fn ready(&mut self) {
-        if self.is_pending {
-            return;
+        self.credited().await;
+        if !self.is_pending && !self.writer.may_join(self.batch_len) {
+            drop(self.writer.vacancy().await);
         }
+    }
+
+    async fn credited(&mut self) {
         if let Some(credit) = &mut self.credit
             && credit.wait_for(|credit| *credit > self.used).await.is_err()
         {
             // The subscription is cancelled, and its task is being aborted.
             pending().await
-        }
-        if !self.writer.may_join(self.batch_len) {
-            drop(self.writer.vacancy().await);
         }
     }
 

@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::{fmt, io};
 
 use bytes::{Buf, Bytes};
+use futures_util::future::Shared;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::task::coop;
@@ -17,8 +18,11 @@ use crate::peer::caller_link::RawStream;
 use crate::wire::bidi::{NO_HANDLER, NO_MEMORY, OWN_CODES, REFUSED, SHUTTING_DOWN, TOO_MANY};
 use crate::wire::frame::{CHUNK, PIECE};
 
-/// Tells a handler's task when the application has dropped both halves, or has seen their ends.
-pub(super) type InUse = Arc<oneshot::Sender<()>>;
+/// Dropped when the application has dropped a half, or has seen its end.
+pub(super) type InUse = oneshot::Sender<()>;
+
+/// Whether a handler has accepted a stream that this side has opened.
+pub(super) type Verdict = Shared<Waiting<Result<(), BidiError>>>;
 
 /// One direction of a stream.
 enum Direction<H: ?Sized> {
@@ -26,13 +30,18 @@ enum Direction<H: ?Sized> {
     Ended(Result<(), BidiError>),
 }
 
-/// `in_use` is `None` if this side has opened the stream. Its `shutdown` then waits until a handler has accepted the stream.
-pub(super) fn split(raw: RawStream, in_use: Option<InUse>) -> (StreamReader, StreamWriter) {
+/// What the halves of a stream share with its owner.
+pub(super) struct Ties {
+    pub(super) reader: Option<InUse>,
+    pub(super) writer: Option<InUse>,
+    pub(super) verdict: Option<Verdict>,
+}
+
+pub(super) fn split(raw: RawStream, ties: Ties) -> (StreamReader, StreamWriter) {
     let RawStream { send, receive, monitor, .. } = raw;
-    let verdict = in_use.is_none().then(|| Arc::clone(&monitor).verdict());
-    let sending = Direction::Open { half: send, _in_use: in_use.clone() };
-    let receiving = Direction::Open { half: receive, _in_use: in_use };
-    let writer = StreamWriter { direction: sending, verdict, finished: false };
+    let sending = Direction::Open { half: send, _in_use: ties.writer };
+    let receiving = Direction::Open { half: receive, _in_use: ties.reader };
+    let writer = StreamWriter { direction: sending, verdict: ties.verdict, finished: false };
     (StreamReader { direction: receiving, monitor }, writer)
 }
 
@@ -123,8 +132,7 @@ impl AsyncRead for StreamReader {
 /// `shutdown` that has begun, the other side may still receive every byte.
 pub struct StreamWriter {
     direction: Direction<dyn SendHalf>,
-    /// If this side has opened the stream: whether a handler has accepted it.
-    verdict: Option<Waiting<Result<(), BidiError>>>,
+    verdict: Option<Verdict>,
     finished: bool,
 }
 
@@ -207,7 +215,7 @@ impl StreamWriter {
             half.finish();
         }
         ready!(half.poll_done(cx))?;
-        self.verdict.as_mut().map_or(Poll::Ready(Ok(())), |verdict| verdict.as_mut().poll(cx))
+        self.verdict.as_mut().map_or(Poll::Ready(Ok(())), |verdict| Pin::new(verdict).poll(cx))
     }
 }
 

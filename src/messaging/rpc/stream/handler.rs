@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{ByteStream, InUse};
+use super::{ByteStream, Ties};
 use crate::error::CallError;
 use crate::peer::Peer;
 use crate::peer::caller_link::RawStream;
@@ -34,7 +34,7 @@ impl StreamHandler {
 /// A stream from the peer that waits for its verdict.
 pub(crate) struct Unaccepted {
     pub(super) raw: RawStream,
-    pub(super) in_use: InUse,
+    pub(super) ties: Ties,
     pub(crate) name: Box<str>,
     pub(super) from: Peer,
 }
@@ -42,7 +42,7 @@ pub(crate) struct Unaccepted {
 impl Unaccepted {
     pub(crate) fn accept(self) -> ByteStream {
         self.raw.monitor.send_verdict(Ok(()));
-        ByteStream::new(self.raw, Some(self.in_use), self.name, self.from.for_handler())
+        ByteStream::new(self.raw, self.ties, self.name, self.from.for_handler())
     }
 
     pub(crate) fn refuse(self, error: &CallError) {

@@ -5,6 +5,11 @@
 
 use std::sync::Arc;
 
+use futures_util::{FutureExt, future};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+use super::Ties;
 use crate::backend::{Ends, StreamMonitor};
 use crate::peer::caller_link::RawStream;
 
@@ -21,6 +26,20 @@ impl Owner {
     /// Waits for the end of the stream, and gives everything back. The task of its handler runs this, if it has one.
     pub(super) async fn run(self) -> Ends {
         Arc::clone(&self.monitor).ends().await
+    }
+
+    /// For a stream that this node has opened. It also holds its `permits` while its writer waits for the verdict, or streams
+    /// would pile up at a busy peer.
+    pub(super) fn spawn(self, runtime: &Handle, permits: impl Send + 'static) -> Ties {
+        let verdict = Arc::clone(&self.monitor).verdict().shared();
+        let (writer, writer_gone) = oneshot::channel();
+        let ties = Ties { reader: None, writer: Some(writer), verdict: Some(verdict.clone()) };
+        runtime.spawn(async move {
+            self.run().await;
+            future::select(writer_gone, verdict).await;
+            drop(permits);
+        });
+        ties
     }
 }
 

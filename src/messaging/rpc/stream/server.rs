@@ -5,12 +5,13 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::Instrument;
 
 use super::handler::Unaccepted;
-use super::{ByteStream, Owner};
+use super::{ByteStream, Owner, Ties};
 use crate::backend::{BackendLink, BidiError, Ends, SendHalf, StreamMonitor, Traffic};
 use crate::error::CallError;
 use crate::messaging::rpc::messages::receive;
@@ -29,6 +30,9 @@ use crate::wire::items::{FEED_STREAM, GRPC_STREAMS};
 
 /// The task of a stream's handler, and the stream's state in the backend.
 pub(crate) const STREAM_BYTES: u64 = 6 * 1024;
+
+/// What is left of that if the handler outlives the stream.
+const HANDLER_BYTES: u64 = 2 * 1024;
 
 /// What tonic allocates for each direction of a streaming RPC.
 pub(crate) const TONIC_BUFFER_BYTES: u64 = 8 * 1024;
@@ -52,8 +56,8 @@ pub(crate) struct Arrived<L> {
     incoming: Incoming,
     owner: Owner,
     link: L,
-    /// Closes when the application has dropped the stream.
-    dropped: oneshot::Receiver<()>,
+    /// Close when the application is done with the reader, and with the writer.
+    dropped: [oneshot::Receiver<()>; 2],
     /// For the stream and its handler's task.
     charge: Option<Charge>,
 }
@@ -79,9 +83,12 @@ impl<L: BackendLink> Arrived<L> {
             extensions: negotiated.extensions,
         };
         let owner = Owner::new(&raw, negotiated.users.subscribe());
-        let (in_use, dropped) = oneshot::channel();
+        let (reader, reader_dropped) = oneshot::channel();
+        let (writer, writer_dropped) = oneshot::channel();
+        let dropped = [reader_dropped, writer_dropped];
+        let ties = Ties { reader: Some(reader), writer: Some(writer), verdict: None };
         let from = negotiated.sender().with_opening(extensions);
-        let stream = Unaccepted { raw, in_use: Arc::new(in_use), name: name.into(), from };
+        let stream = Unaccepted { raw, ties, name: name.into(), from };
         // A subscription runs beyond `max_streams`, and its subscriber sends nothing after the request.
         let (tier, bytes) = match name {
             FEED_STREAM => (Tier::Spare, STREAM_BYTES),
@@ -112,8 +119,8 @@ impl<L: BackendLink> Arrived<L> {
     /// Accepts a stream that this node has asked for, and that no handler serves.
     pub(crate) fn accept_as_own(self) -> ByteStream {
         let unfinished = self.incoming.limits().unfinished.subscribe();
-        let guard = (self.owner, self.charge, unfinished);
-        self.incoming.peer.node.runtime.spawn(Owner::new(&self.stream.raw, guard).run());
+        let guard = (self.charge, unfinished);
+        self.incoming.peer.node.runtime.spawn(self.owner.run().map(|_| drop(guard)));
         self.stream.accept()
     }
 
@@ -123,7 +130,7 @@ impl<L: BackendLink> Arrived<L> {
         self,
         handle: impl FnOnce(Unaccepted) -> F + Send + 'static,
     ) {
-        let Self { stream, incoming, owner, link, dropped, charge } = self;
+        let Self { stream, incoming, owner, link, dropped, mut charge } = self;
         // A peer without verdicts would not notice a refusal.
         if charge.is_none() && link.has_flow_stream() {
             return stream.refuse_for_memory();
@@ -139,7 +146,10 @@ impl<L: BackendLink> Arrived<L> {
                     nesting::serve(incoming.tier, Box::pin(handle(stream))).await;
                     Box::pin(incoming.passed_on(dropped)).await;
                 };
-                let supervising = incoming.supervise(owner, link, permit, unfinished);
+                let ends = owner.run().inspect(|_| {
+                    charge.iter_mut().for_each(|charge| charge.shrink_to(HANDLER_BYTES));
+                });
+                let supervising = incoming.supervise(ends, link, permit, unfinished);
                 tokio::select! {
                     biased;
                     () = handling => {}
@@ -207,7 +217,7 @@ impl Incoming {
             state = limits.accepted.describe(tier, None),
             "holding back an incoming stream"
         );
-        let stalled = standstill(|| limits.accepted.granted());
+        let stalled = standstill(DEFAULT_TIMEOUT, || limits.accepted.granted());
         let cancelled = async { Arc::clone(&self.monitor).ends().await.receiving };
         // A peer without verdicts takes the stream for delivered, and would not notice a refusal.
         let notices = link.has_flow_stream();
@@ -242,32 +252,29 @@ impl Incoming {
         }
     }
 
-    /// A handler that has returned may have passed its stream on. Waits until that is `dropped` or has ended. If the peer was told
-    /// that all has arrived, also waits for as long as somebody reads that, so that a shutdown does not lose it.
-    async fn passed_on(&self, dropped: oneshot::Receiver<()>) {
-        let unused = async {
-            if Arc::clone(&self.monitor).ends().await.receiving.is_ok() {
-                standstill(|| self.monitor.unread() as u64).await;
+    /// A handler that has returned may have passed its stream on. Waits until that has ended. If the peer was told
+    /// that all has arrived, also waits while somebody may be storing that, so that a shutdown does not lose it.
+    async fn passed_on(&self, [reader_dropped, writer_dropped]: [oneshot::Receiver<()>; 2]) {
+        if Arc::clone(&self.monitor).ends().await.receiving.is_ok() {
+            tokio::select! {
+                biased;
+                _ = reader_dropped => drop(timeout(DEFAULT_TIMEOUT, writer_dropped).await),
+                () = standstill(IDLE, || self.monitor.unread() as u64) => {}
             }
-        };
-        tokio::select! {
-            biased;
-            _ = dropped => {}
-            () = unused => {}
         }
     }
 
-    /// Runs the stream's `owner`, and holds the handler's permit for as long as the peer may wait for the handler. Returns when
+    /// Holds the handler's permit for as long as the peer may wait for the handler. Returns when
     /// the handler is to be cancelled.
     async fn supervise(
         &self,
-        owner: Owner,
+        ends: impl Future<Output = Ends>,
         link: impl BackendLink,
         mut _permit: Permit,
         unfinished: watch::Receiver<()>,
     ) {
         let begun = Instant::now();
-        let Ends { sending, receiving } = owner.run().await;
+        let Ends { sending, receiving } = ends.await;
         let is_complete = receiving.is_ok();
         let _unfinished = is_complete.then_some(unfinished);
         if let (Err(BidiError::Reset(_)), Ok(())) | (_, Err(BidiError::Reset(_))) =
@@ -320,11 +327,11 @@ impl Incoming {
     }
 }
 
-/// Waits until `progress` has stayed the same for [`DEFAULT_TIMEOUT`].
-async fn standstill(progress: impl Fn() -> u64) {
+/// Waits until `progress` has stayed the same for a whole `period`.
+async fn standstill(period: Duration, progress: impl Fn() -> u64) {
     loop {
         let before = progress();
-        sleep(DEFAULT_TIMEOUT).await;
+        sleep(period).await;
         if progress() == before {
             return;
         }

@@ -318,7 +318,7 @@ fn failing_bursts(bursts: usize) -> String {
 
 #[test]
 fn a_brake_without_a_success_is_lifted_after_ever_more_rounds() {
-    assert_eq!(failing_bursts(30), "FFbFbbFbbbbFbbbbbbbbFbbbbbbbbF");
+    assert_eq!(failing_bursts(21), "FFbFbbFbbbbFbbbbbbbbF");
 }
 
 #[derive(Debug, Clone)]

@@ -78,7 +78,7 @@ impl Ending {
             }
             entry.used += header.cost();
             if !matches!(header.kind, Kind::Accepted | Kind::Item) {
-                (entry.open, entry.finite) = (None, None);
+                (entry.open, entry.finite, entry.window) = (None, None, None);
             }
         }
         let _ = entry.runs.send(run);
