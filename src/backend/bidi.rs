@@ -94,6 +94,9 @@ pub(crate) trait StreamMonitor: Send + Sync {
     /// Waits until nothing more can be sent. If the peer does not announce its stop, that may last until the stream [ends](Self::ends).
     fn sending_ended(self: Arc<Self>) -> Waiting<()>;
 
+    /// Waits until nothing more will arrive. Only for a peer with a flow stream.
+    fn receiving_ended(self: Arc<Self>) -> Waiting<()>;
+
     /// Charges all unread bytes from now on, because nobody holds a reservation for the stream's first window.
     fn charge_unread(&self) {}
 

@@ -204,7 +204,7 @@ impl ConfigBuilder {
     }
 
     /// Limits the node's memory to `bytes`, which must be at least 256 MiB. Default: half of what the process may use, which is its
-    /// cgroup's limit or else the machine's memory. In a simulation the default is 4 GiB.
+    /// cgroup's limit or else the machine's memory. The nodes of a process share that default. In a simulation each has 4 GiB.
     ///
     /// The limit has no effect while less than about a third of it is in use. Beyond that, the peers and
     /// methods that hold the most wait first. A total that you set also bounds [`Config::peer_capacity`].

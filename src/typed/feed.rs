@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -276,13 +276,14 @@ impl<Q, T, E> Feed<Q, T, E> {
     {
         let (handler, finite) = (Arc::new(handler), self.finite);
         let read_ahead = self.read_ahead;
-        let handle = move |from, request: Bytes, out: Out| -> Handling {
+        let handle = move |from, request: Bytes, out: Box<Out>| -> Handling {
             let handler = Arc::clone(&handler);
             out.writer.set_read_ahead(read_ahead);
             Box::pin(async move {
                 let decoded = cbor::decode(&request).map_err(CallError::QuestionRefused)?;
                 drop(request);
-                let serving = async { out.serve(handler(from, decoded), split, finite).await };
+                let serving =
+                    pin!(async { out.serve(handler(from, decoded), split, finite).await });
                 // Like a call's handler, a finite one may call its own node during a drain.
                 Ok(if finite {
                     nesting::serve(Tier::OUTERMOST, serving).await

@@ -216,7 +216,8 @@ impl<Q, R, E> Method<Q, R, E> {
     ///
     /// # Large responses
     /// If this method's responses to a peer lack memory, or the link cannot carry them in time, that peer's further calls of it wait
-    /// before their handlers start, and the excess is shed. A handler that has started is never paused.
+    /// before their handlers start, and the excess is shed. A handler that has started is paused only if
+    /// its responses would otherwise exceed [`total_memory`](crate::ConfigBuilder::total_memory).
     ///
     /// # Errors
     /// [`HandlerExists`]: calls of this name already have a handler.

@@ -9,8 +9,6 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use std::{io, thread};
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::{coop, yield_now};
@@ -83,11 +81,6 @@ pub(crate) async fn after_ready_tasks() {
         Poll::Pending
     })
     .await;
-}
-
-/// Polls `event` only when it was woken itself. `select!` polls all its branches whenever a busy one is woken.
-pub(crate) async fn when_woken(event: Pin<&mut impl Future>) {
-    FuturesUnordered::from_iter([event]).next().await;
 }
 
 /// Waits until `moment`, or for ever if there is none.

@@ -196,7 +196,7 @@ impl Rpc {
     async fn resume(
         self,
         mut rest: Parts,
-        out: Out,
+        out: Box<Out>,
         _memory: Charge,
     ) -> Result<Result<(), Failure>, CallError> {
         let parts = stream::poll_fn(|cx| rest.poll_response(cx));

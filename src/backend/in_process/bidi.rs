@@ -331,6 +331,10 @@ impl StreamMonitor for Monitor {
         Box::pin(async move { drop(self.wait(&self.out.end).await) })
     }
 
+    fn receiving_ended(self: Arc<Self>) -> Waiting<()> {
+        Box::pin(async move { drop(self.wait(&self.arriving.end).await) })
+    }
+
     fn set_read_ahead(&self, bytes: usize) {
         self.out.change(|state| state.read_ahead = Some(bytes.max(INITIAL_WINDOW as usize)));
     }

@@ -58,6 +58,10 @@ impl StreamMonitor for QuicMonitor {
         Box::pin(async move { self.outbound.ended().await })
     }
 
+    fn receiving_ended(self: Arc<Self>) -> Waiting<()> {
+        Box::pin(async move { _ = self.inbound.end().wait().await })
+    }
+
     fn charge_unread(&self) {
         self.inbound.charge_unread();
     }

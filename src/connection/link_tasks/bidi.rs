@@ -113,7 +113,7 @@ async fn serve_stream<L: BackendLink>(
         arrived.stream.refuse(&pipeline.reject(CallError::ShuttingDown));
     } else if is_feed {
         arrived.spawn(move |stream| async move {
-            feed::server::serve(stream.accept(), &pipeline, &handlers.feeds).await;
+            feed::server::serve(stream, &pipeline, &handlers.feeds).await;
         });
     } else if is_feeds {
         let feeds = Feeds::Declared(pipeline, Arc::clone(&handlers.feeds));
@@ -124,7 +124,7 @@ async fn serve_stream<L: BackendLink>(
         let arrived = if is_grpc { arrived } else { arrived.with_retries() };
         arrived.spawn(move |stream| async move {
             let lookup = |name: &str| handlers.typed_stream(name);
-            typed_stream::serve(stream.accept(), cancel, &pipeline, lookup).await;
+            typed_stream::serve(stream, cancel, &pipeline, lookup).await;
         });
     } else if handlers.streams.get_for_path(name, |_| true).is_some() {
         arrived.spawn(|stream| async move { stream.serve(&pipeline, &handlers.streams).await });

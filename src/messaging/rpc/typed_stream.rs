@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use self::frames::FrameReader;
 use self::writer::FrameWriter;
-use super::stream::ByteStream;
+use super::stream::handler::Unaccepted;
 use crate::backend::{BidiError, Ends};
 use crate::error::CallError;
 use crate::payload::context::CallContext;
@@ -86,17 +86,18 @@ pub(crate) enum Cancel {
 }
 
 pub(crate) async fn serve(
-    stream: ByteStream,
+    stream: Box<Unaccepted>,
     cancel: Cancel,
     pipeline: &Pipeline,
     lookup: impl Fn(&str) -> Option<Arc<Entry<TypedStreamHandler>>>,
 ) {
-    let (from, name) =
-        (stream.peer().clone(), name_of(stream.name()).unwrap_or_default().to_owned());
+    let name = name_of(&stream.name).unwrap_or_default().to_owned();
+    let ends = Arc::clone(&stream.raw.monitor).ends();
+    let codes = stream.raw.extensions.codes();
+    let from = stream.from.clone().for_handler();
     let _drained = from.0.node.public().subscriptions.hold();
-    let (ends, (open, reading)) = (stream.reader.ends(), oneshot::channel());
-    let codes = stream.extensions.codes();
-    let (mut reader, writer) = frames::split(stream);
+    let (mut reader, writer) = frames::split(stream.accept());
+    let (open, reading) = oneshot::channel();
     reader.open = Some(open);
     let handle =
         async |entry: Arc<Entry<TypedStreamHandler>>, from| match poll_fn(|cx| reader.poll(cx))

@@ -15,7 +15,7 @@ use crate::wire::flow::INITIAL_WINDOW;
 const TASK_BYTES: u64 = 6 * 1024;
 
 /// The tasks of a stream that this node has opened, and its state in the backend.
-const OPENED_STREAM_BYTES: u64 = 4 * 1024;
+const OPENED_STREAM_BYTES: u64 = 5 * 1024;
 
 /// A peer may always have calls of this size, so that its small ones pass even a full account.
 const MIN_CALLS_BYTES: u64 = 32 * 1024;
@@ -121,6 +121,11 @@ impl PeerMemory {
         if !self.may_open_stream() {
             Box::pin(self.unread.wait_for(0, || self.may_open_stream().then_some(()))).await;
         }
+        self.own_stream()
+    }
+
+    /// The memory for a stream that this node has asked for.
+    pub(crate) fn own_stream(&self) -> Charge {
         self.opened_streams.charge(OPENED_STREAM_BYTES)
     }
 

@@ -33,7 +33,7 @@ const CLAIM_WITHIN_RECONNECT: Duration = Duration::from_secs(10);
 const MAX_EARLY_RELEASES: usize = 1024;
 
 /// Sends the rest of a response.
-type Rest = Box<dyn FnOnce(Out) -> Handling + Send>;
+type Rest = Box<dyn FnOnce(Box<Out>) -> Handling + Send>;
 
 /// It holds the application's stream, so it is never dropped under the lock.
 struct Entry {
@@ -130,7 +130,7 @@ impl Parked {
         &self,
         caller: &Peer,
         request: &[u8],
-        out: Out,
+        out: Box<Out>,
     ) -> Result<Result<(), Failure>, CallError> {
         let token = request.try_into().ok().map(u64::from_be_bytes);
         let taken = token.and_then(|token| self.take(caller.address(), token));

@@ -42,7 +42,7 @@ impl Feeds {
         name: &str,
         from: Peer,
         request: Bytes,
-        out: Out,
+        out: Box<Out>,
         finite: watch::Sender<()>,
     ) -> Option<Abort> {
         let mut _finite = None;

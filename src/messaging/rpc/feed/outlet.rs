@@ -7,6 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_core::Stream;
+use futures_util::future::Either;
 use futures_util::stream;
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, watch};
@@ -72,12 +73,13 @@ pub(crate) fn is_interrupted(ended: &Result<Result<(), Failure>, CallError>) -> 
 }
 
 impl Out {
+    /// Boxed, because each future that takes a value holds it twice.
     pub(crate) fn new(
         writer: FrameWriter,
         arrays: Arrays,
         credit: Option<watch::Receiver<u64>>,
-    ) -> Self {
-        Self {
+    ) -> Box<Self> {
+        Box::new(Self {
             node: Arc::clone(writer.node.public()),
             writer,
             used: 0,
@@ -91,19 +93,21 @@ impl Out {
             computes: false,
             turn_began: Instant::now(),
             outcome: Ok(()),
-        }
+        })
     }
 
     /// Sends what `handler` returns. `split` tells an item from an error that ends them.
     pub(crate) async fn serve<S: Stream, T: Serialize, E: Serialize>(
-        mut self,
+        mut self: Box<Self>,
         handler: impl Future<Output = Result<S, E>>,
         split: impl Fn(S::Item) -> Result<T, E> + Copy,
         finite: bool,
     ) -> Result<(), Failure> {
         let open = OpenSubscription::new(&self.node, finite);
-        let shutting_down = self.node.shutting_down();
-        let mut stop = pin!(async { if finite { pending().await } else { shutting_down.await } });
+        let mut stop = pin!(match finite {
+            true => Either::Left(pending()),
+            false => Either::Right(self.node.shutting_down()),
+        });
         let served = async {
             let items = tokio::select! {
                 biased;
@@ -154,7 +158,7 @@ impl Out {
                 return Ok(());
             }
         }
-        self.forward_ready_items(items, split).await
+        Box::pin(self.forward_ready_items(items, split)).await
     }
 
     /// During a shutdown, sends the items that the stream has ready.

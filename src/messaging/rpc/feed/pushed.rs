@@ -43,7 +43,7 @@ pub(crate) async fn open(caller: &Peer, token: u64) -> Result<Option<ByteStream>
 }
 
 /// Lets `rest` send its items in a task, until the caller drops the stream.
-pub(crate) fn start(stream: ByteStream, rest: impl FnOnce(Out) -> Handling + Send + 'static) {
+pub(crate) fn start(stream: ByteStream, rest: impl FnOnce(Box<Out>) -> Handling + Send + 'static) {
     let caller = Arc::clone(&stream.peer().0);
     let drained = caller.node.public().subscriptions.hold();
     let codes = stream.extensions.codes();

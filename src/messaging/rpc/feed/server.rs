@@ -1,7 +1,6 @@
 //! Serves one subscription.
 
 use std::future::{pending, poll_fn};
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use tokio::time::sleep;
 
 use super::outlet::{Handling, Out, is_interrupted};
 use crate::error::CallError;
-use crate::messaging::rpc::stream::ByteStream;
+use crate::messaging::rpc::stream::handler::Unaccepted;
 use crate::messaging::rpc::typed_stream::frames;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::payload::cbor::Arrays;
@@ -18,7 +17,6 @@ use crate::peer::Peer;
 use crate::peer::pipeline::Pipeline;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::table::{Entry, RequestKind, Table};
-use crate::util::tasks::when_woken;
 use crate::wire::codec::Fields;
 use crate::wire::control::Codes;
 use crate::wire::items::{Frame, Kind};
@@ -28,38 +26,53 @@ const LAST_ITEMS_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) struct FeedHandler {
     pub(crate) is_finite: bool,
-    pub(crate) handle: Box<dyn Fn(Peer, Bytes, Out) -> Handling + Send + Sync>,
+    pub(crate) handle: Box<dyn Fn(Peer, Bytes, Box<Out>) -> Handling + Send + Sync>,
 }
 
-pub(crate) async fn serve(stream: ByteStream, pipeline: &Pipeline, feeds: &Table<FeedHandler>) {
-    let from = stream.peer().clone();
-    let codes = stream.extensions.codes();
-    let (mut reader, writer) = frames::split(stream);
-    let first = poll_fn(|cx| reader.poll(cx)).await;
-    let Ok(Some(Frame { kind: Kind::Subscribe, body, .. })) = first else { return };
-    let mut fields = Fields::of(&body);
-    let Ok(name) = fields.text("").map(str::to_owned) else { return };
-    let request = body.slice_ref(fields.rest());
-    drop(body);
+pub(crate) async fn serve(
+    stream: Box<Unaccepted>,
+    pipeline: &Pipeline,
+    feeds: &Table<FeedHandler>,
+) {
+    let from = stream.from.clone().for_handler();
+    let codes = stream.raw.extensions.codes();
+    let cancelled = Arc::clone(&stream.raw.monitor).receiving_ended();
+    let (mut reader, writer) = frames::split(stream.accept());
+    let Some((name, request)) = poll_fn(|cx| reader.poll(cx).map(parse)).await else { return };
     let handle = |out| {
         let run = |entry: Arc<Entry<FeedHandler>>, from| (entry.handler.handle)(from, request, out);
         let subject = (RequestKind::Feed, &*name);
         Box::pin(pipeline.serve(subject, from, || feeds.get(&name), run, |ended| *ended))
     };
-    let cancelled = pin!(poll_fn(|cx| reader.poll(cx)));
     tokio::select! {
         biased;
-        () = when_woken(cancelled) => {}
+        () = cancelled => {}
         () = send_items(writer, codes, handle) => {}
     }
 }
 
+/// The feed's name and the payload, if the `first` frame is a request.
+fn parse(first: Result<Option<Frame>, CallError>) -> Option<(String, Bytes)> {
+    let Ok(Some(Frame { kind: Kind::Subscribe, body, .. })) = first else { return None };
+    let mut fields = Fields::of(&body);
+    let name = fields.text("").ok()?.to_owned();
+    Some((name, body.slice_ref(fields.rest())))
+}
+
 /// Lets `handle` send the items, ends the stream, and waits until the subscriber's node has all of it.
-pub(super) async fn send_items<F>(writer: FrameWriter, codes: Codes, handle: impl FnOnce(Out) -> F)
-where
+pub(super) async fn send_items<F>(
+    writer: FrameWriter,
+    codes: Codes,
+    handle: impl FnOnce(Box<Out>) -> F,
+) where
     F: Future<Output = Result<Result<(), Failure>, CallError>>,
 {
     let ended = handle(Out::new(writer.clone(), Arrays::Packed, None)).await;
+    // Boxed, to keep the future of an idle subscription small.
+    Box::pin(finish(&writer, codes, ended)).await;
+}
+
+async fn finish(writer: &FrameWriter, codes: Codes, ended: Result<Result<(), Failure>, CallError>) {
     let is_interrupted = is_interrupted(&ended);
     let last = ended.err().map(|error| error.into_abort().to_frame(codes));
     let hurry = async {

@@ -33,19 +33,19 @@ impl StreamHandler {
 
 /// A stream from the peer that waits for its verdict.
 pub(crate) struct Unaccepted {
-    pub(super) raw: RawStream,
+    pub(crate) raw: RawStream,
     pub(super) ties: Ties,
     pub(crate) name: Box<str>,
-    pub(super) from: Peer,
+    pub(crate) from: Peer,
 }
 
 impl Unaccepted {
-    pub(crate) fn accept(self) -> ByteStream {
+    pub(crate) fn accept(self: Box<Self>) -> ByteStream {
         self.raw.monitor.send_verdict(Ok(()));
         ByteStream::new(self.raw, self.ties, self.name, self.from.for_handler())
     }
 
-    pub(crate) fn refuse(self, error: &CallError) {
+    pub(crate) fn refuse(self: Box<Self>, error: &CallError) {
         let code = match error {
             CallError::NoHandler => NO_HANDLER,
             CallError::ShuttingDown => SHUTTING_DOWN,
@@ -55,23 +55,29 @@ impl Unaccepted {
         self.reset(code);
     }
 
-    pub(super) fn refuse_for_memory(self) {
+    pub(super) fn refuse_for_memory(self: Box<Self>) {
         let code = if self.raw.extensions.credit { NO_MEMORY } else { TOO_MANY };
         self.reset(code);
     }
 
-    fn reset(mut self, code: u64) {
+    fn reset(mut self: Box<Self>, code: u64) {
         self.raw.monitor.send_verdict(Err(code));
         self.raw.send.reset(code);
         self.raw.receive.stop(code);
     }
 
     /// Passes the stream to one of the application's `handlers`.
-    pub(crate) async fn serve(self, pipeline: &Pipeline, handlers: &Table<StreamHandler>) {
+    pub(crate) async fn serve(
+        self: Box<Self>,
+        pipeline: &Pipeline,
+        handlers: &Table<StreamHandler>,
+    ) {
         let (name, peer, mut waiting) = (self.name.to_string(), self.from.clone(), Some(self));
         let run = |entry: Arc<Entry<StreamHandler>>, from| {
-            let handling =
-                waiting.take().map(|stream| (entry.handler.0)(Self { from, ..stream }.accept()));
+            let handling = waiting.take().map(|mut stream| {
+                stream.from = from;
+                (entry.handler.0)(stream.accept())
+            });
             async {
                 async { handling?.await }
                     .await

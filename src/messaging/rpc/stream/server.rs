@@ -28,8 +28,8 @@ use crate::wire::bidi::{MAX_OPENING, Tier, read_opening};
 use crate::wire::flow::INITIAL_WINDOW;
 use crate::wire::items::{FEED_STREAM, GRPC_STREAMS};
 
-/// The task of a stream's handler, and the stream's state in the backend.
-pub(crate) const STREAM_BYTES: u64 = 6 * 1024;
+/// The task of a stream's handler, and the stream's state in the backend. `tests/processes/bound.rs` compares it with the heap.
+pub(crate) const STREAM_BYTES: u64 = 6900;
 
 /// What is left of that if the handler outlives the stream.
 const HANDLER_BYTES: u64 = 2 * 1024;
@@ -52,10 +52,11 @@ const CLEAN_UP: Duration = Duration::from_secs(1);
 
 /// A stream from the peer whose first message was read.
 pub(crate) struct Arrived<L> {
-    pub(crate) stream: Unaccepted,
+    /// Boxed like the link, because each future that takes a value holds it twice, and there may be very many.
+    pub(crate) stream: Box<Unaccepted>,
     incoming: Incoming,
     owner: Owner,
-    link: L,
+    link: Box<L>,
     /// Close when the application is done with the reader, and with the writer.
     dropped: [oneshot::Receiver<()>; 2],
     /// For the stream and its handler's task.
@@ -88,7 +89,7 @@ impl<L: BackendLink> Arrived<L> {
         let dropped = [reader_dropped, writer_dropped];
         let ties = Ties { reader: Some(reader), writer: Some(writer), verdict: None };
         let from = negotiated.sender().with_opening(extensions);
-        let stream = Unaccepted { raw, ties, name: name.into(), from };
+        let stream = Box::new(Unaccepted { raw, ties, name: name.into(), from });
         // A subscription runs beyond `max_streams`, and its subscriber sends nothing after the request.
         let (tier, bytes) = match name {
             FEED_STREAM => (Tier::Spare, STREAM_BYTES),
@@ -106,7 +107,7 @@ impl<L: BackendLink> Arrived<L> {
             own_streams: negotiated.extensions.own_streams,
         };
         let charge = peer.memory.admit_stream(bytes);
-        Some(Self { stream, incoming, owner, link: link.clone(), dropped, charge })
+        Some(Self { stream, incoming, owner, link: link.clone().into(), dropped, charge })
     }
 
     /// For an upload or a duplex stream, whose opener tries again if memory is short. It runs or is refused at once in that
@@ -119,7 +120,8 @@ impl<L: BackendLink> Arrived<L> {
     /// Accepts a stream that this node has asked for, and that no handler serves.
     pub(crate) fn accept_as_own(self) -> ByteStream {
         let unfinished = self.incoming.limits().unfinished.subscribe();
-        let guard = (self.charge, unfinished);
+        let guard = (self.incoming.peer.memory.own_stream(), unfinished);
+        self.incoming.monitor.charge_unread();
         self.incoming.peer.node.runtime.spawn(self.owner.run().map(|_| drop(guard)));
         self.stream.accept()
     }
@@ -128,7 +130,7 @@ impl<L: BackendLink> Arrived<L> {
     /// arrived after the connection has ended.
     pub(crate) fn spawn<F: Future<Output = ()> + Send>(
         self,
-        handle: impl FnOnce(Unaccepted) -> F + Send + 'static,
+        handle: impl FnOnce(Box<Unaccepted>) -> F + Send + 'static,
     ) {
         let Self { stream, incoming, owner, link, dropped, mut charge } = self;
         // A peer without verdicts would not notice a refusal.
@@ -139,7 +141,7 @@ impl<L: BackendLink> Arrived<L> {
         let application = incoming.peer.node.application.clone();
         let task = async move {
             let run = async {
-                let Some(permit) = Box::pin(incoming.admit(&link)).await else {
+                let Some(permit) = Box::pin(incoming.admit(&*link)).await else {
                     return incoming.refuse(stream);
                 };
                 let handling = async {
@@ -239,7 +241,7 @@ impl Incoming {
         }
     }
 
-    fn refuse(&self, stream: Unaccepted) {
+    fn refuse(&self, stream: Box<Unaccepted>) {
         log_decision!(
             peer = %self.peer.address,
             name = self.name,
@@ -269,7 +271,7 @@ impl Incoming {
     async fn supervise(
         &self,
         ends: impl Future<Output = Ends>,
-        link: impl BackendLink,
+        link: Box<impl BackendLink>,
         mut _permit: Permit,
         unfinished: watch::Receiver<()>,
     ) {

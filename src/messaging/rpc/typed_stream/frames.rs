@@ -47,8 +47,10 @@ pub(crate) trait Source: Send + Sync {
 
 /// Parses a byte stream.
 struct Parser {
+    /// Between two reads. `None` for good if the node's runtime has dropped it.
+    reader: Option<Buffered>,
     /// The mutex only makes it `Sync`.
-    reading: Mutex<Reading>,
+    reading: Option<Mutex<Reading>>,
     intake: Arc<Intake>,
     limit: Limit,
 }
@@ -120,13 +122,14 @@ pub(crate) fn split(stream: ByteStream) -> (FrameReader, FrameWriter) {
     let (reader, writer) = stream.into_split();
     let mut writer = FrameWriter::new(Some(writer), &peer);
     writer.monitor = Some(Arc::clone(&reader.monitor));
-    let reading = Mutex::new(Arc::clone(&intake).read(Some(Buffered::new(reader))));
-    (FrameReader::new(Parser { reading, intake, limit: Limit::PeerStreams }), writer)
+    let reader = Some(Buffered::new(reader));
+    (FrameReader::new(Parser { reader, reading: None, intake, limit: Limit::PeerStreams }), writer)
 }
 
 impl Source for Parser {
     fn poll_run(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Run>, CallError>> {
-        let reading = self.reading.get_mut();
+        let begin = || Mutex::new(Arc::clone(&self.intake).read(self.reader.take()));
+        let reading = self.reading.get_or_insert_with(begin).get_mut();
         let mut polled = reading.as_mut().poll(cx);
         if self.intake.is_leasing.swap(false, Relaxed) && polled.is_pending() {
             self.intake.finish_in_task(reading);
@@ -142,7 +145,8 @@ impl Source for Parser {
             // The application takes the only frame now.
             self.intake.unread.lock().set(reader.capacity() as u64);
         }
-        *reading = Arc::clone(&self.intake).read(reader);
+        self.reader = reader;
+        self.reading = None;
         Poll::Ready(run.map_err(call_error))
     }
 
