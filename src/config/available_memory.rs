@@ -1,12 +1,25 @@
 //! How much memory the process may use: the machine's, or the limit of its cgroup if that is lower.
 
-use std::sync::LazyLock;
+#[cfg(target_os = "linux")]
+mod linux;
 
-/// `None` if the system does not tell. It is read once.
+use super::{Config, Runtime};
+
+impl Config {
+    /// Reads the available memory again, because a container may have been resized since the configuration was built. A simulated
+    /// node stays independent of the host.
+    pub(crate) fn with_current_memory(mut self) -> Self {
+        if self.available_memory.is_some() && self.runtime != Runtime::Simulated {
+            self.available_memory = available_bytes().or(self.available_memory);
+        }
+        self
+    }
+}
+
+/// `None` if the system does not tell.
 pub(super) fn available_bytes() -> Option<u64> {
-    static BYTES: LazyLock<Option<u64>> = LazyLock::new(of_system);
     // A 32-bit process may not be able to address all of it.
-    BYTES.filter(|bytes| *bytes > 0).map(|bytes| bytes.min(isize::MAX as u64))
+    of_system().filter(|bytes| *bytes > 0).map(|bytes| bytes.min(isize::MAX as u64))
 }
 
 #[cfg(not(target_os = "linux"))]
@@ -18,62 +31,25 @@ fn of_system() -> Option<u64> {
 
 #[cfg(target_os = "linux")]
 fn of_system() -> Option<u64> {
-    linux::limit(|path| std::fs::read_to_string(path).ok())
+    // The name of an unrelated mount need not be UTF-8.
+    let read = |path: &std::path::Path| {
+        std::fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+    };
+    linux::limit(read, || nix::sys::sysinfo::sysinfo().ok().map(|info| info.ram_total()))
 }
 
-#[cfg(target_os = "linux")]
-mod linux {
-    use std::path::{Path, PathBuf};
-
-    /// `read` returns the text of a file.
-    pub(super) fn limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-        let machine = read(Path::new("/proc/meminfo")).and_then(|text| {
-            let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-            total.trim_end_matches("kB").trim().parse::<u64>().ok()?.checked_mul(1024)
-        });
-        let cgroups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
-        let files = cgroups.lines().filter_map(limit_files).flatten();
-        // A file without a limit says `max`, or has a huge number.
-        let limits = files.filter_map(|file| read(&file)?.trim().parse().ok());
-        limits.filter(|bytes| *bytes < 1 << 60).chain(machine).min()
-    }
-
-    /// The files that may limit the cgroup in one `line` of `/proc/self/cgroup`. The limits of its ancestors apply too, and a
-    /// container may see its own cgroup as the root.
-    fn limit_files(line: &str) -> Option<Vec<PathBuf>> {
-        let (_, rest) = line.split_once(':')?;
-        let (controllers, cgroup) = rest.split_once(":/")?;
-        let (root, names): (_, &[_]) = if controllers.is_empty() {
-            ("/sys/fs/cgroup", &["memory.max", "memory.high"])
-        } else if controllers.split(',').any(|name| name == "memory") {
-            ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
-        } else {
-            return None;
-        };
-        let folders = Path::new(cgroup).ancestors().map(|folder| Path::new(root).join(folder));
-        Some(folders.flat_map(|folder| names.iter().map(move |name| folder.join(name))).collect())
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
     #[test]
-    fn the_lowest_limit_applies() {
-        let machine = 8 * 1024;
-        for (cgroup, file, text, expected) in [
-            ("0::/", "memory.max", "500\n", 500),
-            ("0::/", "memory.max", "max\n", machine),
-            ("0::/", "memory.max", "9000\n", machine),
-            ("0::/a.slice/b.service", "a.slice/b.service/memory.high", "500\n", 500),
-            ("0::/a.slice/b.service", "a.slice/memory.max", "500\n", 500),
-            ("0::/a.slice", "other.slice/memory.max", "500\n", machine),
-            ("5:cpu:/\n4:memory:/docker/1f\n0::/", "memory/memory.limit_in_bytes", "500\n", 500),
-            ("4:memory:/", "memory/memory.limit_in_bytes", "9223372036854771712\n", machine),
-        ] {
-            let read = |path: &Path| match path.to_str()? {
-                "/proc/meminfo" => Some("MemTotal:    8 kB\nMemFree:    1 kB\n".into()),
-                "/proc/self/cgroup" => Some(cgroup.into()),
-                _ => (path == Path::new("/sys/fs/cgroup").join(file)).then(|| text.into()),
-            };
-            assert_eq!(limit(read), Some(expected), "{cgroup} {file}");
-        }
-        assert_eq!(limit(|_| None), None);
+    fn only_a_real_node_reads_the_memory_again() {
+        let reread = |available_memory, runtime| {
+            let config = Config::builder("sys").runtime(runtime).build().unwrap();
+            Config { available_memory, ..config }.with_current_memory().available_memory
+        };
+        assert_eq!(reread(Some(1), Runtime::Current), available_bytes().or(Some(1)));
+        assert_eq!(reread(Some(1), Runtime::Simulated), Some(1));
+        assert_eq!(reread(None, Runtime::Current), None);
     }
 }

@@ -92,6 +92,7 @@ impl ClusterTransport {
         identity: &Identity,
         bind: impl FnOnce(&Config, &Identity) -> Result<(QuicBackend, Address), BindError>,
     ) -> Result<Self, BindError> {
+        let config = config.with_current_memory();
         let (runtime, own) = runtime(&config)?;
         let entered = runtime.enter();
         let (backend, address) = bind(&config, identity)?;
@@ -140,7 +141,7 @@ impl ClusterTransport {
         network: &InProcessNetwork,
         host: &str,
     ) -> Result<Self, BindError> {
-        let config = network.adapt(config.in_process());
+        let config = network.adapt(config.in_process()).with_current_memory();
         let (runtime, own) = runtime(&config)?;
         let port = config.advertise_port.unwrap_or(IN_PROCESS_PORT);
         let address = Address::new(&config.system, host, port).map_err(ConfigError::Address)?;
