@@ -27,6 +27,8 @@
 //! publishes its counters for the last time. Later reports do not update its metrics. So an exporter that drops idle metrics
 //! (`PrometheusBuilder::idle_timeout`) forgets the peer, and any other exporter keeps showing the last values. If the peer
 //! comes back, its counters continue from those values.
+//!
+//! A plain client is forgotten as soon as it has left. What it has counted since the last report goes to the label `other`.
 
 mod facades;
 mod samples;
@@ -131,7 +133,9 @@ impl Reporter {
             describe();
         }
         let node = self.node.upgrade();
-        let (seen, own) = node.as_ref().map(|node| self.read(node)).unwrap_or_default();
+        let (seen, forgotten_clients, own) =
+            node.as_ref().map(|node| self.read(node)).unwrap_or_default();
+        self.totals.add_forgotten_clients(&seen, forgotten_clients);
         let shown = self.totals.update(seen, own);
         self.record(shown);
         node.iter().for_each(|node| self.record_methods(node));
@@ -159,10 +163,12 @@ impl Reporter {
         }
     }
 
-    fn read(&self, node: &ClusterTransport) -> (Vec<Seen>, samples::Samples) {
+    /// Returns the values of the known peers, of the forgotten clients, and of the node.
+    fn read(&self, node: &ClusterTransport) -> (Vec<Seen>, samples::Counters, samples::Samples) {
+        let (peers, forgotten_clients) = node.peers_and_forgotten_clients();
         // The node's messages to itself count, but it adds nothing to the number of peers.
         let (itself, peers): (Vec<_>, Vec<_>) =
-            node.peers().into_iter().partition(|peer| peer.address == *node.address());
+            peers.into_iter().partition(|peer| peer.address == *node.address());
         let refused = node.refused_connections_by_kind();
         let now = node.node().config.wall_clock.now();
         let own = samples::of_node(&peers, &refused, node, now);
@@ -173,7 +179,9 @@ impl Reporter {
             session: stats.session,
             address: stats.address,
         });
-        (seen.collect(), own)
+        let forgotten_clients =
+            forgotten_clients.map(|sum| samples::of_peer(&sum, false, self.by_lane, now).counters);
+        (seen.collect(), forgotten_clients.unwrap_or_default(), own)
     }
 
     fn record(&self, shown: Shown) {

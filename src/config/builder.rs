@@ -70,6 +70,9 @@ settings! {
     /// The node forgets a peer that has been neither connected nor sent to for `retention` plus `backoff_max`, unless you hold
     /// a [`Peer`](crate::Peer) handle for it. The node still remembers the quarantines of up to `max_peers` forgotten peers.
     ///
+    /// A [plain client](crate::ClusterTransport::client) is forgotten as soon as it is disconnected and nothing is queued for it. Unless
+    /// it has said goodbye, the node keeps the sequence numbers of its tells for the time above, for up to `max_peers` clients.
+    ///
     /// When few slots are left, the node forgets departed peers at once. If that is not enough, it also drops the tells that
     /// are queued for peers that have shut down, and reports those tells as lost.
     max_peers: usize,

@@ -258,6 +258,11 @@ impl Config {
         self.large_packets && can_grow && self.key_log.is_none()
     }
 
+    /// How long the node remembers a peer that is neither connected nor in use.
+    pub(crate) fn forget_after(&self) -> Duration {
+        self.retention + self.backoff_max
+    }
+
     /// Adapts the settings for the in-process backend. What a lane has in flight there is the sender's own
     /// memory, so a larger window costs nothing, and reader and sink switch threads less often.
     pub(crate) fn in_process(mut self) -> Self {

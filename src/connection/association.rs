@@ -217,6 +217,11 @@ impl AssociationMachine {
         Self { quarantined, ..self }
     }
 
+    /// Continues a session in which this node has dialled so often.
+    pub(crate) fn after_dials(self, attempt: u64) -> Self {
+        Self { attempt, ..self }
+    }
+
     /// When a `Timer` input is due.
     pub(crate) fn wake_at(&self) -> Option<Instant> {
         match self.state {

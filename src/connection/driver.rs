@@ -127,8 +127,9 @@ impl<B: Backend> Driver<B> {
         let seed = node.incarnation.0 ^ (u64::from(peer.address.port()) << 48);
         let refused = peer.status().quarantined;
         let association = AssociationMachine::new(node.address < peer.address, timing, seed);
+        let history = peer.driver_history;
         Self {
-            association: association.refusing(refused),
+            association: association.refusing(refused).after_dials(history.dials),
             hub,
             node,
             peer,
@@ -145,7 +146,7 @@ impl<B: Backend> Driver<B> {
             evicted: None,
             pulse: Pulse::new(),
             state_since: Instant::now(),
-            reachability: Reachability::default(),
+            reachability: Reachability::new(history.is_reported_unreachable),
             certificates: Certificates::default(),
             carrier: CarrierWatch::default(),
             stuck,

@@ -1,5 +1,8 @@
 //! The register of all peers that a node knows, and what they share.
 
+#[cfg(feature = "metrics")]
+mod client_counters;
+mod departed;
 pub(crate) mod quarantine_list;
 pub(crate) mod unreported;
 
@@ -8,6 +11,9 @@ use std::sync::{Arc, Weak};
 
 use dashmap::DashMap;
 
+#[cfg(feature = "metrics")]
+use self::client_counters::ClientCounters;
+use self::departed::DepartedClients;
 use self::quarantine_list::QuarantineList;
 use self::unreported::Unreported;
 use crate::config::Runtime;
@@ -36,6 +42,9 @@ pub(crate) struct Registry {
     known: DashMap<Address, Arc<PeerCore>, foldhash::fast::RandomState>,
     quarantined: QuarantineList,
     unreported: Unreported,
+    pub(crate) departed: DepartedClients,
+    #[cfg(feature = "metrics")]
+    pub(crate) forgotten_clients: ClientCounters,
     /// How many peers were added so far. One that was forgotten and added again counts again.
     sessions: AtomicU64,
     /// How many tells were acknowledged by peers that are now forgotten.
@@ -66,6 +75,9 @@ impl Registry {
             known: DashMap::default(),
             quarantined: QuarantineList::new(config.max_peers),
             unreported: Unreported::default(),
+            departed: DepartedClients::new(config.max_peers, config.forget_after()),
+            #[cfg(feature = "metrics")]
+            forgotten_clients: ClientCounters::default(),
             sessions: AtomicU64::new(0),
             acknowledged: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
@@ -169,6 +181,9 @@ impl Registry {
                 detector,
             );
             peer.inherited_losses = self.unreported.take(address);
+            if let Some(resumption) = self.departed.take(address) {
+                peer.resume(resumption);
+            }
             let peer = Arc::new(peer);
             if let Some(life) = self.quarantined.take(address) {
                 peer.refuse(life);
@@ -235,6 +250,10 @@ impl Registry {
             if unneeded {
                 // While the entry is locked, so that the peer's next record finds them.
                 self.unreported.put(&known.address, known.unreported());
+                #[cfg(feature = "metrics")]
+                if known.address.is_visitor() {
+                    self.forgotten_clients.add(crate::peer::Peer::new(Arc::clone(known)).stats());
+                }
             }
             unneeded
         };

@@ -16,6 +16,7 @@ use tokio::sync::{Notify, SetOnce};
 use crate::payload::context::NodeContext;
 use crate::telemetry::stats::ReceivedStats;
 use crate::util::sync::Mutex;
+use crate::wire::address::Incarnation;
 use crate::wire::control::{Instance, Resume};
 use crate::wire::frame::FrameError;
 use crate::wire::lane::Lane;
@@ -65,7 +66,7 @@ pub(crate) struct Inbound {
     pub(crate) arrivals: Arc<AtomicU64>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct InboundState {
     epoch: u64,
     instance: Option<Instance>,
@@ -74,6 +75,16 @@ struct InboundState {
     lanes: BTreeMap<Lane, Arc<InboundLane>>,
     /// Where former processes had got to, the latest first. One that was only cut off resends tells when it returns.
     former: VecDeque<(Instance, BTreeMap<Lane, Position>)>,
+}
+
+/// How far each lane has got, for a later record of the peer.
+pub(crate) struct Positions(InboundState);
+
+impl Positions {
+    /// Of the process that has connected last.
+    pub(crate) fn incarnation(&self) -> Option<Incarnation> {
+        self.0.instance.map(|instance| instance.incarnation)
+    }
 }
 
 impl Inbound {
@@ -136,6 +147,16 @@ impl Inbound {
             }
         }
         old
+    }
+
+    pub(crate) fn positions(&self) -> Positions {
+        Positions(self.state.lock().clone())
+    }
+
+    /// Takes over the lanes of a forgotten record, without their statistics.
+    pub(crate) fn continue_at(&self, Positions(state): Positions) {
+        state.lanes.values().for_each(|lane| lane.reset_stats());
+        *self.state.lock() = state;
     }
 
     pub(crate) fn former_tells(&self) -> FormerTells {

@@ -5,6 +5,7 @@
 //! * `limits`, `permits`, `batches` and `watchdog` keep track of calls and byte streams, and `backlog` of those that a
 //!   quorum has left behind.
 //! * `negotiated_link` is the connection for lanes and servers, and `caller_link` is the same for callers.
+//! * `resumption` is what remains of a departed client that may come back.
 //! * `context` decides when the peer gets this node's context.
 //! * `pipeline` has the steps of every request, `transfers` orders large messages on a saturated link, and `deadlock` finds tell
 //!   handlers that wait for each other. All peers of a node share these three.
@@ -41,6 +42,7 @@ pub(crate) mod negotiated_link;
 pub(crate) mod outbound;
 pub(crate) mod permits;
 pub(crate) mod pipeline;
+pub(crate) mod resumption;
 pub(crate) mod shared;
 pub(crate) mod status;
 pub(crate) mod transfers;
@@ -312,7 +314,7 @@ impl Peer {
             lanes,
             pairs,
             received,
-            session: core.instance.session,
+            session: core.serial,
         }
     }
 }

@@ -46,6 +46,7 @@ pub(crate) use gossip::GossipQueue;
 pub(crate) use lane::TellLane;
 pub(crate) use lanes::TellLanes;
 use pace::Load;
+pub(crate) use queue::Numbering;
 pub(crate) use receipts::{LostTell, Receipt};
 
 /// How many bytes `tell_when_ready` may run ahead of its lane's writer. With more, tells would no longer be in

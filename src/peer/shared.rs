@@ -16,6 +16,7 @@ use super::inbound::{Fault, Inbound};
 use super::limits::Limits;
 use super::outbound::{Budget, GossipQueue, PeerBudget, Refused, TellLane, TellLanes};
 use super::pipeline::Pipeline;
+use super::resumption::DriverHistory;
 use super::status::Status;
 use crate::error::SendError;
 use crate::node_state::NodeState;
@@ -50,6 +51,9 @@ pub(crate) struct PeerCore {
     pub(crate) origin: Option<Origin>,
     /// This node's incarnation and session. When one of them changes, sequence numbers restart.
     pub(crate) instance: Instance,
+    /// Differs for each record of a peer. It is the session too, unless the record [resumes](Self::resume) an earlier one.
+    pub(super) serial: u64,
+    pub(crate) driver_history: DriverHistory,
     /// Deadlock probes that wait for the control lane.
     pub(crate) probes: Mutex<Vec<Probe>>,
     /// These two belong to the node. They are weak, because an interceptor and a wait may hold a peer.
@@ -90,7 +94,7 @@ pub(crate) struct PeerCore {
 impl PeerCore {
     pub(crate) fn new(
         address: Address,
-        session: u64,
+        serial: u64,
         origin: Option<Origin>,
         node: &Arc<NodeState>,
         budget: &Arc<Budget>,
@@ -109,7 +113,9 @@ impl PeerCore {
             node: Arc::clone(node),
             address,
             origin,
-            instance: Instance { incarnation: node.incarnation, session },
+            instance: Instance { incarnation: node.incarnation, session: serial },
+            serial,
+            driver_history: DriverHistory::default(),
             probes: Mutex::default(),
             pipeline,
             detector,

@@ -281,6 +281,16 @@ impl ClusterTransport {
         peers.map(|peer| Peer::new(peer).stats()).chain(self.peer_stats(self.address())).collect()
     }
 
+    /// Like [`peers`](Self::peers), with the sum of the forgotten clients' counters. Each client counts in exactly one of them.
+    #[cfg(feature = "metrics")]
+    pub(crate) fn peers_and_forgotten_clients(&self) -> (Vec<PeerStats>, Option<PeerStats>) {
+        // None of these is forgotten while it is held.
+        let held = self.0.registry.all();
+        let forgotten = self.0.registry.forgotten_clients.sum();
+        let peers = held.into_iter().map(|peer| Peer::new(peer).stats());
+        (peers.chain(self.peer_stats(self.address())).collect(), forgotten)
+    }
+
     /// The statistics of the peer at `address`; `None` if the node does not know that peer.
     pub fn peer_stats(&self, address: &Address) -> Option<PeerStats> {
         if address == self.address() {

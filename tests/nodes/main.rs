@@ -8,6 +8,7 @@ mod crls;
 mod crypto_provider;
 mod cycles;
 mod decisions;
+mod departed_clients;
 #[cfg(feature = "full")]
 mod deprecated;
 mod error_texts;

@@ -12,6 +12,7 @@ use kit::{LIMIT, new_identity, until};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use metrics_util::MetricKindMask;
 
+use crate::departed_clients::client_config;
 use crate::node::Node;
 
 /// Samples by name and labels (sorted), as the text has them.
@@ -567,5 +568,33 @@ async fn every_kind_of_request_is_counted_by_its_handler() {
                 failed.is_none_or(|failed| text.value("method_errors_total", &labels) == failed)
             );
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn forgotten_clients_count_once_however_many_reports_have_seen_them() {
+    let network = InProcessNetwork::new();
+    let server = Node::in_process(Config::builder("test"), &network, "server");
+    let mut scrape = Scrape::new(&server, Options::new());
+    // An exporter keeps the labels of departed peers.
+    let mut delivered = || {
+        let samples = scrape.text().samples.into_iter();
+        let name = "cluster_quic_tells_delivered_total";
+        samples.filter(|((other, _), _)| other == name).map(|(_, value)| value).sum::<f64>()
+    };
+    let mut sent = 0.0;
+    for reports in [0, 1, 5, 0] {
+        let client = Node::in_process(client_config(), &network, &format!("client-{sent}"));
+        for report in 0..=reports {
+            client.tell(server.address(), tell(0)).unwrap();
+            client.flush(server.address()).await.unwrap();
+            sent += 1.0;
+            if report < reports {
+                assert_eq!(delivered(), sent);
+            }
+        }
+        client.shutdown(LIMIT).await;
+        until("it is forgotten", || server.peers().is_empty()).await;
+        assert_eq!(delivered(), sent);
     }
 }

@@ -4,6 +4,7 @@
 
 mod bound;
 mod container;
+mod crashed_clients;
 mod crowd;
 mod drain;
 mod flood;

@@ -56,6 +56,8 @@ pub(super) struct Totals {
     reassignments: LogLimit,
     /// The last counters of peers that were forgotten, added up by label.
     gone: BTreeMap<Whose, Counters>,
+    /// The sum of all forgotten clients' counters at the last report.
+    forgotten_clients: Counters,
     /// The gauges of the last report.
     gauges: BTreeSet<(Whose, Series)>,
 }
@@ -91,7 +93,27 @@ impl Totals {
                 REASSIGNED_EVERY,
             ),
             gone: BTreeMap::new(),
+            forgotten_clients: Counters::new(),
             gauges: BTreeSet::new(),
+        }
+    }
+
+    /// Adds what forgotten clients have counted and no report has shown. `sum` covers all clients that are not among `peers`.
+    /// Call this before [`update`](Self::update), which keeps what the last report has shown of them.
+    pub(super) fn add_forgotten_clients(&mut self, peers: &[Seen], sum: Counters) {
+        let present: HashSet<_> = peers.iter().map(|peer| (&peer.address, peer.session)).collect();
+        let mut shown = std::mem::replace(&mut self.forgotten_clients, sum);
+        for (address, known) in &self.known {
+            if address.is_visitor() && !present.contains(&(address, known.session)) {
+                for (series, value) in &known.counters {
+                    *shown.entry(*series).or_default() += value;
+                }
+            }
+        }
+        let whose = if self.labels.is_some() { Whose::Other } else { Whose::All };
+        for (series, value) in &self.forgotten_clients {
+            let new = value.saturating_sub(shown.get(series).copied().unwrap_or(0));
+            *self.gone.entry(whose.clone()).or_default().entry(*series).or_default() += new;
         }
     }
 

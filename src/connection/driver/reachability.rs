@@ -43,7 +43,7 @@ pub(super) struct Reachability<L> {
     /// When the active link is checked next, if that is before the next tick.
     pub(super) check_at: Option<Instant>,
     /// Whether `PeerUnreachable` was emitted, and no `PeerReachable` since.
-    reported: bool,
+    pub(super) reported: bool,
     /// Whether the present silence has yet to cause its first dial.
     awaits_redial: bool,
     /// The dial that began because of a silence, until it may send its hello.
@@ -69,12 +69,12 @@ pub(super) struct Held<L> {
     responses: u32,
 }
 
-impl<L> Default for Reachability<L> {
-    fn default() -> Self {
+impl<L> Reachability<L> {
+    pub(super) fn new(reported: bool) -> Self {
         Self {
             unanswered: Duration::ZERO,
             check_at: None,
-            reported: false,
+            reported,
             awaits_redial: false,
             redial: None,
         }

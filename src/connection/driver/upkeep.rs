@@ -15,6 +15,7 @@ use crate::connection::registry::quarantine_list::QuarantineList;
 use crate::error::AssociationError;
 use crate::peer::PeerCore;
 use crate::peer::outbound::TellLane;
+use crate::peer::resumption::DriverHistory;
 use crate::peer::status::Eviction;
 use crate::telemetry::event::Event;
 use crate::telemetry::stats::{Lost, PeerState};
@@ -186,14 +187,14 @@ impl<B: Backend> Driver<B> {
 
     /// Forgets the peer, and returns `true`, if it is not connected and was not in use for `retention` and
     /// `backoff_max`. After `retention` its tells have expired. For `backoff_max` more, users can read the losses
-    /// in its statistics. An evicted peer goes as soon as nobody uses it.
+    /// in its statistics. An evicted peer and a departed client go as soon as nobody uses them.
     pub(super) fn forget(&mut self) -> bool {
         // How many references the driver itself holds: `self.peer`, and the one in `drive`.
         const HELD: usize = 2;
-        let after = self.node.config.retention + self.node.config.backoff_max;
-        let is_due = self.activity.at.elapsed() >= after
+        let is_due = self.activity.at.elapsed() >= self.node.config.forget_after()
             || self.evicted.is_some_and(|at| at <= Instant::now());
-        if self.association.active().is_some() || !is_due {
+        let is_departed_client = self.peer.address.is_visitor() && self.accepted > 0 && !self.up;
+        if self.association.active().is_some() || !(is_due || is_departed_client) {
             return false;
         }
         let unneeded = |held, quarantined: &QuarantineList| {
@@ -201,7 +202,8 @@ impl<B: Backend> Driver<B> {
                 && self.inputs.is_empty()
                 && !self.peer.has_pending()
                 && self.peer.inbound.is_settled()
-                && self.peer.status().quarantine.is_none();
+                && self.peer.status().quarantine.is_none()
+                && (is_due || self.has_said_goodbye() || self.try_keep_session());
             if let Some(life) = self.association.quarantined().filter(|_| unneeded) {
                 quarantined.put(&self.peer.address, life);
             }
@@ -212,6 +214,19 @@ impl<B: Backend> Driver<B> {
         }
         debug!("peer forgotten");
         true
+    }
+
+    fn has_said_goodbye(&self) -> bool {
+        self.peer.status().unreachable == Some(AssociationError::Goodbye)
+    }
+
+    /// Leaves in the register what the client needs if it comes back. Returns `false` if there is no capacity for that.
+    fn try_keep_session(&self) -> bool {
+        let history = DriverHistory {
+            dials: self.association.attempt(),
+            is_reported_unreachable: self.reachability.reported,
+        };
+        self.hub.registry.departed.try_put(&self.peer.address, self.peer.resumption(history))
     }
 
     /// Gives up what waits for the peer, and returns `true`, if others need its slot.

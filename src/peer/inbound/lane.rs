@@ -34,7 +34,7 @@ struct LaneState {
 }
 
 /// A lane's state for an instance that is not the present one.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Position {
     next: Option<u64>,
     progress: Arc<Progress>,
@@ -139,6 +139,10 @@ impl InboundLane {
 
     pub(super) fn stats(&self) -> ReceivedStats {
         self.state.lock().stats
+    }
+
+    pub(super) fn reset_stats(&self) {
+        self.state.lock().stats = ReceivedStats::default();
     }
 
     /// The acknowledgements to send, in order; none before the first frame. Only the last one is returned again.

@@ -9,7 +9,7 @@ use bytes::BytesMut;
 use tokio::task::coop::unconstrained;
 
 use super::budget::{PeerBudget, Reservation};
-use super::queue::{Queue, Writer};
+use super::queue::{Numbering, Queue, Writer};
 use super::sync::{AcquireError, Mutex, MutexGuard, Notify, Semaphore};
 use super::{
     AHEAD, Attached, CHUNK, CROWD, Cause, Claim, Load, Loss, Next, Pushed, Receipt, Refused, SMALL,
@@ -378,6 +378,18 @@ impl TellLane {
         let loss = q.restart(incarnation);
         self.freed(q);
         loss
+    }
+
+    /// `None` if the lane was never used.
+    pub(crate) fn numbering(&self) -> Option<Numbering> {
+        self.queue.lock().numbering()
+    }
+
+    /// Continues where the lane of a forgotten record has ended. This lane must be unused.
+    pub(crate) fn continue_at(&self, numbering: Numbering) {
+        let mut q = self.queue.lock();
+        q.continue_at(numbering);
+        self.freed(q);
     }
 
     /// Gives up all tells, and accepts no more until [`admit`](Self::admit).

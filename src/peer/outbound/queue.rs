@@ -49,6 +49,8 @@ pub(super) struct Queue {
     pub(super) cursor: usize,
     /// How many bytes the chunks before `cursor` have.
     pub(super) taken: usize,
+    /// Frames before this number belong to an earlier record of the peer, and to its statistics.
+    first: u64,
     pub(super) acked: u64,
     /// Frames before this number were sent over a connection.
     pub(super) sent: u64,
@@ -92,6 +94,14 @@ pub(super) struct Totals {
     pub(super) resent: u64,
 }
 
+/// What the peer knows of a lane that has no pending tells.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Numbering {
+    next: u64,
+    /// The peer's acknowledgements repeat this total.
+    failed: Lost,
+}
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Writer {
     #[default]
@@ -103,6 +113,17 @@ pub(super) enum Writer {
 impl Queue {
     pub(super) fn new() -> Self {
         Self { block: FIRST_BLOCK, ..Self::default() }
+    }
+
+    /// `None` if the lane was never used.
+    pub(super) fn numbering(&self) -> Option<Numbering> {
+        (self.next > 0).then_some(Numbering { next: self.next, failed: self.failed_noted })
+    }
+
+    /// The lane must be unused.
+    pub(super) fn continue_at(&mut self, Numbering { next, failed }: Numbering) {
+        (self.first, self.acked, self.sent, self.next) = (next, next, next, next);
+        (self.failed, self.failed_noted) = (failed, failed);
     }
 
     /// Notes that everything accepted so far was accepted before `now`. Keeps enough marks to tell which tells
@@ -171,7 +192,7 @@ impl Queue {
         let in_flight_bytes: usize =
             self.chunks.range(..taken).map(|chunk| chunk.bytes.len()).sum();
         LaneStats {
-            accepted_frames: self.next + self.totals.unqueued_frames,
+            accepted_frames: self.next - self.first + self.totals.unqueued_frames,
             accepted_bytes: self.totals.accepted_bytes,
             acknowledged_frames: self.totals.acked_frames,
             acknowledged_bytes: self.totals.acked_bytes,
