@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use cluster_quic::{
     Address, AssociationError, ClusterTransport, Config, ConfigBuilder, DevCa, DevCertOptions,
-    Event, PeerState,
+    Event,
 };
 use kit::{Folder, HOST, Log, Node, until};
 #[cfg(target_os = "linux")]
@@ -118,11 +118,9 @@ async fn a_ping_says_all_and_disturbs_nobody() {
     target.goodbye().await;
     assert_eq!(target.node.refused_connections(), 0);
     assert!(target.node.sink.records().is_empty());
-    let stats = target.node.peer_stats(&came).unwrap();
-    assert_eq!((stats.gossip_received, stats.tells_received().delivered_frames), (0, 0));
+    assert!(target.node.gossip.is_empty());
     // It is not dialled back.
-    let state = || target.node.peer_stats(&came).map(|peer| peer.state);
-    until("nothing more to do with it", || state().is_none_or(|s| s == PeerState::Idle)).await;
+    until("it is forgotten", || target.node.peer_stats(&came).is_none()).await;
     let log = log.text();
     assert!(log.contains("peer up"), "it is caught: {log}");
     assert!(!log.contains("WARN") && !log.contains("ERROR"), "{log}");
