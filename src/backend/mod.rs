@@ -16,7 +16,7 @@ pub(crate) mod quic;
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -178,6 +178,16 @@ pub(crate) trait BackendLink: Clone + Send + Sync + 'static {
 
     fn echo(&self) -> Echo {
         Echo::default()
+    }
+
+    /// Since when the peer's host has been saying that the port is closed.
+    fn rejected_since(&self) -> Option<Instant> {
+        None
+    }
+
+    /// Waits until [`rejected_since`](Self::rejected_since) has a new time. Only one task may wait. Cancel-safe.
+    fn rejection(&self) -> impl Future<Output = ()> + Send {
+        std::future::pending()
     }
 
     /// Sends a packet that the peer must acknowledge, even if the congestion window is full.

@@ -16,6 +16,7 @@ macro_rules! say {
 
 mod carrier;
 mod certificates;
+mod closed_port;
 mod perform;
 mod reachability;
 mod replaced;
@@ -232,6 +233,7 @@ impl<B: Backend> Driver<B> {
                 self.feed(Input::DialFailed { link, error: error.clone() });
                 self.dial_told(link, &error);
             }
+            DriverInput::Rejected => self.check_rejection(),
             DriverInput::Ended { link, reason } => {
                 self.candidates.remove(&link);
                 self.feed(Input::Lost { link, reason });
@@ -249,11 +251,19 @@ impl<B: Backend> Driver<B> {
         });
     }
 
-    /// Starts a task that waits for the link's end and reports it.
+    /// Starts a task that reports the link's rejections and its end.
     fn watch(&self, link: LinkId, handle: B::Link) {
         let inbox = self.inbox.clone();
         let watch = async move {
-            let reason = handle.closed().await;
+            let reason = loop {
+                tokio::select! {
+                    biased;
+                    reason = handle.closed() => break reason,
+                    () = handle.rejection() => {}
+                }
+                // If the inbox is full, the next check of the path notices it.
+                let _ = inbox.try_send(Box::new(DriverInput::Rejected));
+            };
             let _ = inbox.send(Box::new(DriverInput::Ended { link, reason })).await;
         };
         tokio::spawn(watch.in_current_span());

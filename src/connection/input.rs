@@ -26,6 +26,8 @@ pub(crate) enum DriverInput<L: BackendLink> {
         link: LinkId,
         error: AssociationError,
     },
+    /// The peer's host says that the port of a link is closed.
+    Rejected,
     /// A link has ended, or one of its tasks has failed.
     Ended {
         link: LinkId,

@@ -1,15 +1,16 @@
 //! Waiting for a connection to a peer, and telling its driver when to dial.
 
 use std::net::SocketAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tokio::sync::futures::Notified;
 use tokio::time::Instant;
 
 use super::caller_link::DynCallerLink;
 use super::shared::PeerCore;
-use super::status::Status;
+use super::status::{Choice, Status};
 use crate::error::{AssociationError, PeerError};
 use crate::telemetry::stats::PeerState;
 use crate::util::tasks::until;
@@ -25,19 +26,19 @@ impl PeerCore {
             tried.is_none_or(|tried| !tried.ptr_eq(&Arc::downgrade(link)))
                 && self.require_context(version)
         };
-        let present = self.status().link.clone().filter(other);
+        let present = self.status().usable_link().cloned().filter(other);
         match present {
             Some(link) if !self.gossip.is_closed() => Ok(link),
             _ => {
                 let _awaiting = Arc::clone(&self.awaiting_link);
-                Box::pin(self.connected(|status| status.link.clone().filter(other))).await
+                Box::pin(self.connected(|status| status.usable_link().cloned().filter(other))).await
             }
         }
     }
 
     /// Whether [`link`](Self::link) would return this one at once.
     pub(crate) fn is_ready(&self, link: &Arc<dyn DynCallerLink>) -> bool {
-        let is_present = self.status().link.as_ref().is_some_and(|own| Arc::ptr_eq(own, link));
+        let is_present = self.status().usable_link().is_some_and(|own| Arc::ptr_eq(own, link));
         is_present && self.require_context(self.node.context.version()) && !self.gossip.is_closed()
     }
 
@@ -70,8 +71,14 @@ impl PeerCore {
     }
 
     /// Why a request that fails fast must do so now. If the reason is outdated, the request waits for the dial that this starts.
-    pub(crate) fn why_unreachable(&self) -> Option<AssociationError> {
-        self.why_last_unreachable().filter(|_| !self.status().is_outdated())
+    pub(crate) fn why_unreachable(&self, choice: Choice) -> Option<AssociationError> {
+        let reason = self.why_last_unreachable().filter(|_| !self.status().is_outdated())?;
+        self.grace_end(choice).is_none().then_some(reason)
+    }
+
+    /// Until when a request that fails fast waits for a closed port.
+    pub(crate) fn grace_end(&self, choice: Choice) -> Option<Instant> {
+        self.status().grace_end(|grace| grace.fail_fast).filter(|_| choice == Choice::OnlyThisPeer)
     }
 
     /// Lets the next request dial a peer that has said goodbye, however recently.
@@ -94,33 +101,38 @@ impl PeerCore {
     }
 
     /// Waits until the peer is unreachable, and returns why. `on_link`: whether the request is on a connection already.
-    pub(crate) async fn unreachable(&self, on_link: bool) -> AssociationError {
+    pub(crate) async fn unreachable(&self, on_link: bool, choice: Choice) -> AssociationError {
         loop {
-            let changed = self.changed.notified();
+            let changed = pin!(self.changed.notified());
+            // Read first, so that it cannot pass unnoticed.
+            let grace_end = self.grace_end(choice);
             // Without an active link, the request's is closed soon. After a goodbye the response may still come.
             let is_ending = on_link && self.status().link.is_none();
-            if let Some(reason) = self.why_unreachable().filter(|_| !is_ending) {
+            if let Some(reason) = self.why_unreachable(choice).filter(|_| !is_ending) {
                 return reason;
             }
-            changed.await;
+            changed_or(grace_end, changed).await;
         }
     }
 
-    /// Waits until the peer has no connection and a dial has failed, and returns why. A silent connection or a slow handshake does not count.
+    /// Waits until the peer has no connection and a dial has failed, and returns why. A silent connection or a slow handshake does not
+    /// count, and a closed port counts only after `dial_timeout`.
     pub(crate) async fn disconnected(&self) -> AssociationError {
         loop {
-            let changed = self.changed.notified();
-            let has_failed = {
+            let changed = pin!(self.changed.notified());
+            let (has_failed, grace_end) = {
                 let status = self.status();
-                status.link.is_none() && status.why_unreachable().is_some()
+                let has_failed = status.link.is_none() && status.why_unreachable().is_some();
+                (has_failed, status.grace_end(|grace| grace.dial))
             };
             if has_failed {
                 self.expire_goodbye();
-                if let Some(reason) = self.why_unreachable() {
+                let reason = self.why_unreachable(Choice::AnyMember);
+                if let Some(reason) = reason.filter(|_| grace_end.is_none()) {
                     return reason;
                 }
             }
-            changed.await;
+            changed_or(grace_end, changed).await;
         }
     }
 
@@ -177,5 +189,14 @@ impl PeerCore {
                 return;
             }
         }
+    }
+}
+
+/// Waits until the status has `changed`, or until `grace_end`.
+async fn changed_or(grace_end: Option<Instant>, changed: Pin<&mut Notified<'_>>) {
+    match grace_end {
+        None => changed.await,
+        // Boxed, to keep the future of every request small.
+        Some(_) => drop(Box::pin(until(grace_end, changed)).await),
     }
 }

@@ -26,6 +26,8 @@ pub(crate) struct Status {
     pub(crate) unreachable: Option<AssociationError>,
     /// When `unreachable` becomes outdated, unless there is a link or another dial confirms it.
     pub(crate) outdated_at: Option<Instant>,
+    /// Set if the latest failure was a closed port.
+    pub(crate) grace: Option<Grace>,
     /// Whether the peer has said goodbye, and no dial has failed since. It may have restarted at once.
     pub(crate) has_just_left: bool,
     /// Whether the peer was found alive after the last dial had failed.
@@ -85,16 +87,33 @@ impl Status {
     }
 
     /// Whether only an old dial or an old goodbye says that the peer is unreachable.
-    pub(super) fn is_outdated(&self) -> bool {
+    pub(crate) fn is_outdated(&self) -> bool {
         let is_watched = self.link.is_some() || self.unanswered.is_some();
         let is_quarantined = self.quarantine.or(self.quarantined).is_some();
         !is_watched && !is_quarantined && has_passed(self.outdated_at)
+    }
+
+    /// Whether there is a connection whose port is closed.
+    pub(crate) fn is_link_rejected(&self) -> bool {
+        self.link.is_some() && self.unreachable == Some(AssociationError::PortClosed)
+    }
+
+    /// The connection, if it takes new requests.
+    pub(super) fn usable_link(&self) -> Option<&Arc<dyn DynCallerLink>> {
+        self.link.as_ref().filter(|_| !self.is_link_rejected())
+    }
+
+    /// One `end` of the grace, if that has not passed.
+    pub(crate) fn grace_end(&self, end: fn(Grace) -> Instant) -> Option<Instant> {
+        let is_quarantined = self.quarantine.or(self.quarantined).is_some();
+        self.grace.map(end).filter(|end| !is_quarantined && !has_passed(Some(*end)))
     }
 
     /// Why there is no connection, as far as that is known.
     pub(crate) fn why_not_connected(&self) -> Option<AssociationError> {
         let is_cause = |reason: &_| {
             matches!(reason, AssociationError::Goodbye | AssociationError::Quarantined)
+                || self.is_link_rejected()
         };
         self.why_unreachable().filter(is_cause).or_else(|| self.last_error.clone())
     }
@@ -120,6 +139,24 @@ impl Status {
         let link = self.link.as_ref().map(|link| link.stats()).unwrap_or_default();
         (self.packets.0 + link.sent_packets, self.packets.1 + link.lost_packets)
     }
+}
+
+/// Until when a closed port fails no request that has no other choice.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Grace {
+    /// For a request that fails fast.
+    pub(crate) fail_fast: Instant,
+    /// For one that waits as long as a dial does.
+    pub(crate) dial: Instant,
+}
+
+/// Whether a request could go to another node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Choice {
+    /// It waits for the [`Grace`] of a closed port.
+    #[default]
+    OnlyThisPeer,
+    AnyMember,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -24,6 +24,9 @@ use crate::wire::address::{Address, AddressError, Incarnation};
 /// How often an absent seed is tried, and a name is resolved that leads to no member.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The same for a closed port during the first `dial_timeout`, as a dial to a silent seed repeats its packets.
+const STARTING_INTERVAL: Duration = Duration::from_millis(250);
+
 /// How often a name is resolved that leads to a member. A new node does not wait for that, because it has seeds too.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -87,6 +90,7 @@ pub struct Seeds {
     records: BTreeMap<Address, Entry<Found>>,
     tasks: JoinSet<Done>,
     absent: VecDeque<Address>,
+    began: Instant,
 }
 
 /// A former member that serves as a seed.
@@ -159,6 +163,7 @@ impl Seeds {
             records: BTreeMap::new(),
             tasks: JoinSet::new(),
             absent: VecDeque::new(),
+            began: Instant::now(),
         }
     }
 
@@ -240,6 +245,19 @@ impl Seeds {
     /// Whether each name was looked up, and each record was identified or has failed.
     pub(crate) fn are_all_tried(&self) -> bool {
         self.names.values().all(Entry::is_tried) && self.records.values().all(Entry::is_tried)
+    }
+
+    /// Whether a record at which no node has responded yet has a closed port.
+    pub(crate) fn has_closed_port(&self) -> bool {
+        let closed = Some(AssociationError::PortClosed.kind());
+        let is_closed =
+            |record| self.records.get(record).is_some_and(|entry| entry.error == closed);
+        self.addresses().iter().any(|(record, is_known)| !is_known && is_closed(record))
+    }
+
+    /// Until then a closed port may mean that a seed is starting together with this node.
+    pub(crate) fn grace_end(&self) -> Instant {
+        self.began + self.registry.node.config.dial_timeout
     }
 
     /// The advertised address of the node behind each record with `true`, or the record itself with `false` while that is not known.
@@ -375,6 +393,8 @@ impl Seeds {
         found: Result<Found, AssociationError>,
         is_member: &impl Fn(&Address) -> bool,
     ) {
+        let is_starting =
+            matches!(found, Err(AssociationError::PortClosed)) && Instant::now() < self.grace_end();
         let Some(entry) = self.records.get_mut(record) else { return };
         let mut names =
             self.names.values().filter(|n| n.value.iter().flatten().any(|r| r == record));
@@ -385,6 +405,9 @@ impl Seeds {
         }
         entry.end(&self.registry, record, found.as_ref().err());
         let Ok(found) = found else {
+            if is_starting {
+                entry.due = Some(Instant::now() + STARTING_INTERVAL);
+            }
             if let Some(lost) = self.lost.iter().find(|lost| !is_seed && lost.member == *record) {
                 let longer = lost.since.elapsed().saturating_sub(RECENTLY_LOST) / 8;
                 entry.due = entry.due.map(|due| due + longer.min(MAX_LOST_INTERVAL));

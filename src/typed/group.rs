@@ -37,6 +37,7 @@ mod stream;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 
 use tokio::sync::watch;
@@ -51,6 +52,7 @@ use crate::node_state::NodeState;
 use crate::payload::context::CallContext;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::util::sync::Mutex;
+use crate::util::tasks::until;
 use crate::wire::address::{Address, AddressError};
 
 /// A changing set of nodes that serve the same declarations. It may include this node.
@@ -115,7 +117,7 @@ impl Group {
     /// The nodes behind DNS names, each written as `host:port`. The names are resolved every 5 s, as [seeds](crate::Seeds) are.
     ///
     /// This returns once each record has been dialled, which takes up to [`dial_timeout`](crate::ConfigBuilder::dial_timeout) if one
-    /// is dead. The group is empty while no name exists, and keeps its members during a DNS outage.
+    /// is dead or has not started. The group is empty while no name exists, and keeps its members during a DNS outage.
     ///
     /// Each node is one member, however many records lead to it. A record at which no node has ever responded is a member under its
     /// IP address, so that [`all`](Self::all) reports it as missing, but it comes last among the [owners](Self::owners) of every
@@ -130,6 +132,11 @@ impl Group {
     ) -> Result<Self, AddressError> {
         let (mut seeds, is_member) = (node.seeds(names)?, |_: &Address| true);
         while !seeds.are_all_tried() && seeds.step(&is_member).await.is_some() {}
+        // A replica that is still starting must own its keys from the first request.
+        let grace_end = seeds.grace_end();
+        let starting =
+            async { while seeds.has_closed_port() && seeds.step(&is_member).await.is_some() {} };
+        until(Some(grace_end), pin!(starting)).await;
         let (found, members) = watch::channel(seeds.addresses());
         node.runtime().spawn(async move {
             while !found.is_closed() && seeds.step(&is_member).await.is_some() {

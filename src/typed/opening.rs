@@ -26,6 +26,7 @@ use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::pipeline::table::RequestKind;
 use crate::peer::pipeline::{Outgoing, nesting};
+use crate::peer::status::Choice;
 use crate::transport::WeakTransport;
 use crate::util::backoff::jittered;
 use crate::util::sync::Mutex;
@@ -75,6 +76,7 @@ struct Plan {
     /// By when the handler must accept, if a group says that.
     by: Option<Instant>,
     fail_fast: FailFast,
+    choice: Choice,
     /// In how many outgoing interceptors it was made.
     hooks: u8,
 }
@@ -101,6 +103,7 @@ impl<O, E> Opening<O, E> {
             within: None,
             by: None,
             fail_fast: FailFast::Never,
+            choice: Choice::OnlyThisPeer,
             hooks: nesting::hooks(),
         };
         Self { plan: Some(plan), running: None, errors, wrap }
@@ -133,7 +136,7 @@ impl<O, E> Opening<O, E> {
     pub(crate) fn of_group(mut self, attempts: Attempts) -> Self {
         if let Some(plan) = &mut self.plan {
             (plan.by, plan.fail_fast) = (Some(attempts.deadline), attempts.fail_fast);
-            plan.hooks = attempts.hooks;
+            (plan.choice, plan.hooks) = (attempts.choice, attempts.hooks);
         }
         self
     }
@@ -228,7 +231,7 @@ impl Plan {
         // The peer whose absence fails the request: until that is sent, and afterwards.
         let unsent = (self.fail_fast != FailFast::Never).then_some(peer);
         let failing_fast = (self.fail_fast == FailFast::Always).then_some(peer);
-        if let Some(reason) = unsent.and_then(|peer| peer.0.why_unreachable()) {
+        if let Some(reason) = unsent.and_then(|peer| peer.0.why_unreachable(self.choice)) {
             return Err(CallError::Unreachable { reason, sent: false }.into());
         }
         let deadline = context.deadline();
@@ -245,7 +248,7 @@ impl Plan {
                 subscriber::subscribe(request, finite, compat.ok_or(CallError::ShuttingDown)?);
             Ok((reader.await?, FrameWriter::new(None, &peer.0)))
         };
-        let sending = async { Watch::new(None, unsent, false).run(sending).await? };
+        let sending = async { Watch::sending(unsent, self.choice).run(sending).await? };
         let (reader, writer) =
             accepted(peer, sending, Watch::acceptance(Some(by), failing_fast)).await?;
         if let Shape::Stream { read_ahead } = self.shape {

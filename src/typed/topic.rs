@@ -25,6 +25,7 @@ use crate::payload::cbor::{self, Arrays};
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::outbound::LostTell;
 use crate::peer::pipeline::intercept::Outcome;
+use crate::peer::status::Choice;
 use crate::peer::{Peer, PeerCore};
 use crate::telemetry::event::LostReason;
 use crate::transport::{ClusterTransport, WeakTransport, no_peer};
@@ -203,7 +204,9 @@ impl<T> Topic<T> {
                         Ok(receipt) => receipt.map_err(|why| unconfirmed(why, &peer)),
                         Err(_) => Err(CallError::DeadlinePassed),
                     },
-                    reason = peer.0.unreachable(false) => Err(CallError::Unreachable { reason, sent: true }),
+                    reason = peer.0.unreachable(false, Choice::OnlyThisPeer) => {
+                        Err(CallError::Unreachable { reason, sent: true })
+                    }
                 }
             };
             failed.extend(confirmed.await.err().map(|error| (member, error)));

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use crate::error::CallError;
 use crate::peer::Peer;
+use crate::peer::status::Choice;
 use crate::util::sync::Mutex;
 use crate::util::tasks::{BoxFuture, has_passed, until};
 
@@ -17,6 +18,7 @@ pub(crate) struct Watch {
     deadline: Option<Instant>,
     /// The token has the connection probed while it is quiet.
     failing_fast: Option<(Peer, Arc<()>)>,
+    choice: Choice,
     /// Whether the stream is open.
     on_link: bool,
     /// Whether work that is ready counts after the deadline too.
@@ -33,6 +35,11 @@ impl Watch {
     ) -> Self {
         let watched = |peer: &Peer| (peer.clone(), Arc::clone(&peer.0.limits().failing_fast));
         Self { deadline, failing_fast: failing_fast.map(watched), on_link, ..Self::default() }
+    }
+
+    /// For a request that is not sent yet.
+    pub(super) fn sending(failing_fast: Option<&Peer>, choice: Choice) -> Self {
+        Self { choice, ..Self::new(None, failing_fast, false) }
     }
 
     /// For the acceptance of a stream, which may have come long before its owner polls it.
@@ -72,9 +79,10 @@ impl Watch {
     fn poll_armed(&mut self, cx: &mut Context<'_>) -> Poll<CallError> {
         let armed = self.armed.get_or_insert_with(|| {
             let (deadline, peer, sent) = (self.deadline, self.failing_fast.clone(), self.on_link);
+            let choice = self.choice;
             let unreachable = async move {
                 let Some((peer, _)) = peer else { return pending().await };
-                CallError::Unreachable { reason: peer.0.unreachable(sent).await, sent }
+                CallError::Unreachable { reason: peer.0.unreachable(sent, choice).await, sent }
             };
             let ended = async move { until(deadline, pin!(unreachable)).await };
             Mutex::new(Box::pin(async { ended.await.unwrap_or(CallError::DeadlinePassed) }))

@@ -31,6 +31,7 @@ use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::pipeline::stats::Side;
 use crate::peer::pipeline::table::RequestKind;
 use crate::peer::pipeline::{Outgoing, nesting};
+use crate::peer::status::Choice;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::typed::frames::encode_value;
 use crate::typed::group::{Group, OpenStream};
@@ -331,7 +332,7 @@ impl Rpc {
                 };
                 let absent = async {
                     if of_group.is_some() {
-                        peer.0.unreachable(false).await
+                        peer.0.unreachable(false, Choice::AnyMember).await
                     } else {
                         peer.0.disconnected().await
                     }

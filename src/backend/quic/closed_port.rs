@@ -1,10 +1,12 @@
 //! Notices that a connection's peer has died on a host that is still alive.
 //!
-//! All of this must hold:
+//! The path counts as [rejected](Path::rejected_since) when all of this holds:
 //!
 //! * The peer's host has [rejected](super::socket::Rejections) a packet of the connection's own flow.
 //! * The peer listens at that address. A NAT also rejects packets for a mapping that it has dropped, but the peer behind it lives.
 //! * The peer acknowledges no later packet, although it is probed.
+//!
+//! That is only a hint, because a firewall also rejects packets while it reloads its rules. So the connection stays for [`OUTLASTED`].
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -22,7 +24,10 @@ use crate::wire::address::Address;
 /// How long a probe waits for its acknowledgement, beyond two RTTs.
 const PROBE_SLACK: Duration = Duration::from_millis(50);
 
-/// Waits until the port of `peer` is closed. `None` if that cannot be known.
+/// A connection survives rejections for so long. The failure detector's probes find out when they have ended.
+const OUTLASTED: Duration = Duration::from_millis(2500);
+
+/// Waits until the port of `peer` has been closed for [`OUTLASTED`]. `None` if that cannot be known.
 pub(super) async fn wait(
     connection: &Connection,
     path: &Path,
@@ -38,11 +43,25 @@ pub(super) async fn wait(
         common.upgrade().map(|common| (common.rejections.watch(remote), common.bound))?;
     loop {
         rejected.wait(|| path.port().number(bound)).await;
+        let rejected_at = Instant::now();
         // Boxed, to keep idle connections small.
-        if Box::pin(confirm(connection, path, common.upgrade()?, &peer)).await {
+        if Box::pin(confirm(connection, path, common.upgrade()?, &peer)).await
+            && Box::pin(lasts(path, rejected_at)).await
+        {
             return Some(());
         }
     }
+}
+
+async fn lasts(path: &Path, rejected_at: Instant) -> bool {
+    path.on_rejected(rejected_at.into_std());
+    while path.rejected_since().is_some() {
+        if rejected_at.elapsed() >= OUTLASTED {
+            return true;
+        }
+        sleep(PROBE_SLACK).await;
+    }
+    false
 }
 
 async fn confirm(

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
@@ -339,6 +339,14 @@ impl BackendLink for QuicLink {
         let sizes = Sizes { lost_packets, lost_bytes, ..echo.sizes };
         let (heard, sent) = (stats.udp_rx.datagrams, stats.udp_tx.datagrams);
         Echo { heard, sent, handshakes, sizes, ..echo }
+    }
+
+    fn rejected_since(&self) -> Option<Instant> {
+        self.path.rejected_since()
+    }
+
+    async fn rejection(&self) {
+        self.path.rejection.notified().await;
     }
 
     fn probe(&self, probe: Probe) {

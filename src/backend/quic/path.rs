@@ -79,6 +79,8 @@ pub(super) struct Path {
     pub(super) timestamps: Arc<Timestamps>,
     /// Wakes the task that changes the size of packets.
     pub(super) resize: Notify,
+    /// Wakes the task that reports a [rejected](Self::rejected_since) path.
+    pub(super) rejection: Notify,
     state: Mutex<State>,
     /// Packets that this node has discarded, and the most that was reported of the other lost ones.
     discarded: AtomicU64,
@@ -100,6 +102,8 @@ struct State {
     latest_rtt: Option<Duration>,
     /// When the newest acknowledged packet was sent.
     delivered: Option<Instant>,
+    /// When the peer's port was last found closed.
+    rejected: Option<Instant>,
     migrations: u32,
     port: Port,
     /// The port whose trial begins with the next packet.
@@ -153,6 +157,17 @@ impl Path {
     /// Whether the peer has acknowledged a packet that was sent then or later.
     pub(super) fn has_delivered_since(&self, sent: Instant) -> bool {
         self.state.lock().delivered >= Some(sent)
+    }
+
+    pub(super) fn on_rejected(&self, at: Instant) {
+        self.state.lock().rejected = Some(at);
+        self.rejection.notify_one();
+    }
+
+    /// When the peer's port was found [closed](super::closed_port), unless the peer has acknowledged a later packet.
+    pub(super) fn rejected_since(&self) -> Option<Instant> {
+        let State { rejected, delivered, .. } = *self.state.lock();
+        rejected.filter(|_| delivered < rejected)
     }
 
     /// The counters that the path knows.

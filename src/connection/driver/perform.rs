@@ -48,6 +48,7 @@ impl<B: Backend> Driver<B> {
 
     pub(super) fn dial(&mut self, link: LinkId) {
         debug!(attempt = self.association.attempt(), "dialling");
+        self.renew_grace();
         let (hub, peer, inbox) =
             (Arc::clone(&self.hub), Arc::clone(&self.peer), self.inbox.clone());
         let attempt = self.association.attempt();
@@ -118,6 +119,7 @@ impl<B: Backend> Driver<B> {
         status.incarnation = Some(instance.incarnation);
         status.last_error = None;
         (status.unreachable, status.eviction, self.evicted) = (None, None, None);
+        status.grace = None;
         status.identity = handle.identity();
         status.last_found = handle.info().remote.map(|remote| match link {
             LinkId::Dialled(_) => remote,

@@ -26,6 +26,7 @@ use crate::config::Tcp;
 use crate::connection::association::{Input, LinkId};
 use crate::connection::health::{INTERVAL, Verdict};
 use crate::error::AssociationError;
+use crate::peer::status::Grace;
 use crate::telemetry::event::{Carrier, Event};
 
 /// Requests that fail fast give a handshake so long. That is enough for a geostationary satellite, and one lost packet.
@@ -45,7 +46,9 @@ pub(super) struct Reachability<L> {
     /// Whether `PeerUnreachable` was emitted, and no `PeerReachable` since.
     pub(super) reported: bool,
     /// Whether the present silence has yet to cause its first dial.
-    awaits_redial: bool,
+    pub(super) awaits_redial: bool,
+    /// What requests get if the peer's port turns out to be closed.
+    pub(super) grace: Option<Grace>,
     /// The dial that began because of a silence, until it may send its hello.
     pub(super) redial: Option<Redial<L>>,
 }
@@ -76,6 +79,7 @@ impl<L> Reachability<L> {
             check_at: None,
             reported,
             awaits_redial: false,
+            grace: None,
             redial: None,
         }
     }
@@ -88,7 +92,9 @@ impl<B: Backend> Driver<B> {
         let Some(active) = &mut self.active else { return };
         let (verdict, link) = (active.check_path(), active.id());
         self.reachability.check_at = active.health.is_busy().then(|| Instant::now() + INTERVAL);
+        self.check_rejection();
         match verdict {
+            Verdict::Healthy if self.rejected_since().is_some() => {}
             Verdict::Healthy if self.is_silent() || self.has_small_mtu() => {
                 if self.is_silent() {
                     self.hub.redials.lock().on_false_alarm(Instant::now());
@@ -139,13 +145,14 @@ impl<B: Backend> Driver<B> {
         }
     }
 
-    fn handshake_limit(&self) -> Duration {
+    pub(super) fn handshake_limit(&self) -> Duration {
         if self.node.config.tcp == Tcp::Off { HANDSHAKE } else { HANDSHAKE_WITH_TCP }
     }
 
     /// Whether there is an active link over which the peer acknowledges nothing.
     pub(super) fn is_silent(&self) -> bool {
-        let silent = matches!(self.peer.status().unreachable, Some(AssociationError::Silent(_)));
+        use AssociationError::{PortClosed, Silent};
+        let silent = matches!(self.peer.status().unreachable, Some(Silent(_) | PortClosed));
         silent && self.active.is_some()
     }
 
@@ -232,7 +239,11 @@ impl<B: Backend> Driver<B> {
     }
 
     pub(super) fn set_reachable(&mut self) {
-        self.peer.status().unreachable = None;
+        let mut status = self.peer.status();
+        (status.unreachable, status.grace) = (None, None);
+        drop(status);
+        self.hold_tells_if_rejected();
+        self.peer.changed.notify_waiters();
         if std::mem::take(&mut self.reachability.reported) {
             say!(self.log, info, "peer reachable again");
             self.node.emit(Event::PeerReachable { peer: self.peer.address.clone() });
@@ -257,11 +268,13 @@ impl<B: Backend> Driver<B> {
         let next_dial = self.association.earliest_dial().map_or_else(Instant::now, Into::into);
         let mut status = self.peer.status();
         status.outdated_at = Some(next_dial + self.handshake_limit() + TICK);
+        status.grace = self.reachability.grace.filter(|_| reason == E::PortClosed);
         // The goodbye explains the silence.
         let is_explained = is_silence && status.unreachable == Some(E::Goodbye);
         let reason = if is_explained { E::Goodbye } else { reason };
         status.unreachable = Some(reason.clone());
         drop(status);
+        self.hold_tells_if_rejected();
         self.peer.changed.notify_waiters();
         if reason != E::Goodbye && !std::mem::replace(&mut self.reachability.reported, true) {
             if self.active.is_some() {

@@ -74,7 +74,9 @@ impl<B: Backend> Driver<B> {
             self.hurried = true;
             self.feed(Input::Hurry);
         }
-        if self.peer.is_link_awaited() {
+        if self.is_grace_awaited() {
+            self.feed(Input::Hurry);
+        } else if self.peer.is_link_awaited() {
             self.feed(Input::Awaited);
         }
         // A push may have woken a writer that was exiting, so look again.

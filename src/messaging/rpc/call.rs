@@ -38,6 +38,7 @@ use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::stats::Measured;
 use crate::peer::pipeline::table::RequestKind;
 use crate::peer::pipeline::{Outgoing, nesting};
+use crate::peer::status::Choice;
 use crate::util::tasks;
 use crate::wire::bidi::Tier;
 use crate::wire::message::{Appended, Message};
@@ -80,6 +81,8 @@ pub(crate) enum FailFast {
 pub(crate) struct Attempts {
     pub(crate) deadline: Instant,
     pub(crate) fail_fast: FailFast,
+    /// It applies until the request is sent.
+    pub(crate) choice: Choice,
     /// These two as seen from the task that made the call.
     pub(crate) tier: Tier,
     pub(crate) hooks: u8,
@@ -124,10 +127,11 @@ impl<A> Call<A> {
 
     pub(crate) fn of_group(
         mut self,
-        Attempts { deadline, fail_fast, tier, hooks }: Attempts,
+        Attempts { deadline, fail_fast, choice, tier, hooks }: Attempts,
     ) -> Self {
         self.context = std::mem::take(&mut self.context).until(deadline);
-        (self.options.fail_fast, self.tier, self.hooks) = (fail_fast, tier, hooks);
+        (self.options.fail_fast, self.options.choice) = (fail_fast, choice);
+        (self.tier, self.hooks) = (tier, hooks);
         self
     }
 
@@ -414,6 +418,7 @@ impl Peer {
             options: Options {
                 within: None,
                 fail_fast: FailFast::Never,
+                choice: Choice::OnlyThisPeer,
                 typed: false,
                 is_grpc: false,
             },

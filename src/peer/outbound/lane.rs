@@ -300,13 +300,21 @@ impl TellLane {
         q.epoch += 1;
     }
 
+    /// Keeps further tells from the writer, or lets them go again. A tell that was never sent survives the peer's restart.
+    pub(crate) fn set_paused(&self, is_paused: bool) {
+        let was_paused = std::mem::replace(&mut self.queue.lock().is_paused, is_paused);
+        if was_paused && !is_paused {
+            self.ready.notify_one();
+        }
+    }
+
     /// Takes the next chunk, for the writer that attached with `epoch`.
     pub(crate) fn take(&self, epoch: u64) -> Next {
         let mut q = self.queue.lock();
         if q.epoch != epoch {
             return Next::Detached;
         }
-        if q.pace.is_held {
+        if q.pace.is_held || q.is_paused {
             q.writer = Writer::Waiting;
             return Next::Nothing;
         }

@@ -68,6 +68,8 @@ pub(super) struct Queue {
     /// Counts the writers. A writer with an older number gets nothing more.
     pub(super) epoch: u64,
     pub(super) closed: bool,
+    /// Whether the writer gets nothing, because the peer's process seems to be dead.
+    pub(super) is_paused: bool,
     /// Whether tells are refused because the peer is quarantined.
     pub(super) quarantined: bool,
     /// How many tells the handler of the peer's present incarnation has failed on.

@@ -17,6 +17,7 @@ use super::{Group, Member, OpenStream};
 use crate::error::{AssociationError, CallError};
 use crate::messaging::rpc::call::{Attempts, FailFast};
 use crate::peer::PeerCore;
+use crate::peer::status::Choice;
 use crate::typed::status::Status;
 use crate::typed::{MethodError, Repeat};
 use crate::util::tasks::{after, has_passed, wait_until};
@@ -96,6 +97,7 @@ async fn run<R, E: 'static>(
     if terms.attempts.fail_fast == FailFast::Never {
         terms.attempts.fail_fast = FailFast::UntilSent;
     }
+    terms.attempts.choice = Choice::AnyMember;
     let mut call = AnyCall {
         terms: &terms,
         is_stream: repeat.is_none(),
@@ -184,7 +186,7 @@ impl<E: 'static> AnyCall<'_, E> {
         let mut candidates = self.draw(&view, PeerCore::why_last_unreachable);
         if candidates.is_empty() && *fail_fast == FailFast::Always {
             // The call does not wait for the dials that have just begun, so it makes one itself if the news is old.
-            candidates = self.draw(&view, PeerCore::why_unreachable);
+            candidates = self.draw(&view, |peer| peer.why_unreachable(Choice::AnyMember));
         }
         self.terms.prefer_connected(&mut candidates);
         let ids = Vec::from_iter(candidates.iter().map(|member| member.id));
@@ -229,7 +231,12 @@ impl<E: 'static> AnyCall<'_, E> {
     /// No member is left. Returns when to try them all again.
     fn pause(&mut self) -> Option<Instant> {
         let Terms { group, attempts: Attempts { deadline, fail_fast, .. }, .. } = self.terms;
-        let waits = *fail_fast != FailFast::Always && group.node.is_running();
+        let has_grace = |member: &Member| {
+            let peer = group.transport.peer_or_self(&member.address);
+            peer.is_ok_and(|peer| peer.0.grace_end(Choice::OnlyThisPeer).is_some())
+        };
+        let may_wait = *fail_fast != FailFast::Always || (group.view)().iter().any(has_grace);
+        let waits = may_wait && group.node.is_running();
         let pause = self
             .retries
             .pause(self.in_flight.len())
@@ -314,7 +321,7 @@ impl Terms {
 async fn all_unreachable(terms: &Terms, in_flight: &[(Member, Instant)]) {
     for (member, _) in in_flight {
         match terms.group.transport.peer_or_self(&member.address) {
-            Ok(peer) => drop(peer.0.unreachable(true).await),
+            Ok(peer) => drop(peer.0.unreachable(true, Choice::AnyMember).await),
             Err(_) => pending().await,
         }
     }

@@ -16,6 +16,7 @@ use crate::messaging::rpc::call::{Attempts, FailFast};
 use crate::payload::cbor;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::pipeline::nesting;
+use crate::peer::status::Choice;
 use crate::typed::stream::encode_request;
 use crate::typed::{
     Duplex, Feed, ItemReceiver, ItemSender, Method, MethodError, Repeat, Subscription, Upload,
@@ -33,7 +34,8 @@ use crate::wire::message::Payload;
 /// keeps them [nested](crate::Method::serve).
 ///
 /// A member that is [unreachable](crate::Peer::is_reachable) gets no request. But if the member has said goodbye, or the node has not
-/// dialled it for a second or two, the node first dials it again, and waits 1 s for the handshake. A request that was sent waits for
+/// dialled it for a second or two, the node first dials it again, and waits 1 s for the handshake. A member whose port has just
+/// closed gets as long to come back, unless another member can take the request. A request that was sent waits for
 /// its response until the deadline, as a call to one node does.
 #[must_use = "await it to make the call"]
 pub struct GroupCall<'a, T> {
@@ -107,9 +109,9 @@ impl<T> Future for GroupCall<'_, T> {
             }
             let deadline = context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT));
             let Self { name, fail_fast, tier, hooks, .. } = *self;
-            let terms =
-                Terms { group, name, attempts: Attempts { deadline, fail_fast, tier, hooks } };
-            self.running = Some(run(terms));
+            let attempts =
+                Attempts { deadline, fail_fast, choice: Choice::OnlyThisPeer, tier, hooks };
+            self.running = Some(run(Terms { group, name, attempts }));
         }
         self.running.as_mut().expect("there is a plan until it runs").as_mut().poll(cx)
     }

@@ -16,6 +16,7 @@ use crate::node_state::decisions::log_decision;
 use crate::payload::context::CallContext;
 use crate::peer::PeerCore;
 use crate::peer::limits::{CallsOfName, DEFAULT_TIMEOUT};
+use crate::peer::status::Choice;
 use crate::util::tasks::{after, until};
 use crate::wire::bidi::Tier;
 use crate::wire::call::with_context;
@@ -25,6 +26,7 @@ use crate::wire::message::Message;
 pub(super) struct Options {
     pub(super) within: Option<Duration>,
     pub(super) fail_fast: FailFast,
+    pub(super) choice: Choice,
     /// Whether the payload is a typed one.
     pub(super) typed: bool,
     pub(super) is_grpc: bool,
@@ -45,7 +47,7 @@ pub(super) async fn run(
     context: CallContext,
     of_name: &Arc<CallsOfName>,
     tier: Tier,
-    Options { fail_fast, typed, is_grpc, .. }: Options,
+    Options { fail_fast, choice, typed, is_grpc, .. }: Options,
     progress: Progress,
 ) -> Result<Bytes, CallError> {
     let (deadline, has_values) =
@@ -64,7 +66,7 @@ pub(super) async fn run(
         limit,
         progress,
     };
-    let watched = (fail_fast != FailFast::Never).then_some(peer);
+    let watched = (fail_fast != FailFast::Never).then_some((peer, choice));
     let until_sent = (fail_fast == FailFast::UntilSent).then(|| call.progress.clone());
     let state = || peer.limits().outgoing.permits.describe(tier, Some(of_name.id));
     let result = until(
@@ -74,7 +76,7 @@ pub(super) async fn run(
                 return Err(CallError::ShuttingDown);
             }
             let unreachable = |reason| CallError::Unreachable { reason, sent: false };
-            if let Some(reason) = watched.and_then(PeerCore::why_unreachable) {
+            if let Some(reason) = watched.and_then(|_| peer.why_unreachable(choice)) {
                 return Err(unreachable(reason));
             }
             let limits = &peer.limits().outgoing;
@@ -99,7 +101,7 @@ pub(super) async fn run(
                 let link = link.map_err(unreachable)?.map_err(|_| CallError::ShuttingDown)?;
                 let result = unless_unreachable(
                     pin!(call.send(peer, &link, of_name, &permit)),
-                    watched,
+                    watched.map(|_| (peer, Choice::OnlyThisPeer)),
                     Some(&|| until_sent.as_ref().is_some_and(Progress::is_sent)),
                 )
                 .await;
@@ -192,16 +194,16 @@ pub(super) async fn run(
 /// it goes on all the same.
 async fn unless_unreachable<T>(
     mut work: Pin<&mut impl Future<Output = T>>,
-    watched: Option<&PeerCore>,
+    watched: Option<(&PeerCore, Choice)>,
     on_link: Option<&(dyn Fn() -> bool + Sync)>,
 ) -> Result<T, AssociationError> {
-    let Some(peer) = watched else { return Ok(work.await) };
+    let Some((peer, choice)) = watched else { return Ok(work.await) };
     // Boxed, to keep the future of other calls small.
     Box::pin(async {
         let reason = tokio::select! {
             biased;
             done = work.as_mut() => return Ok(done),
-            reason = peer.unreachable(on_link.is_some()) => reason,
+            reason = peer.unreachable(on_link.is_some(), choice) => reason,
         };
         if on_link.is_some_and(|goes_on| goes_on()) { Ok(work.await) } else { Err(reason) }
     })

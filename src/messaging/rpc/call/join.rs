@@ -15,6 +15,7 @@ use crate::payload::context::CallContext;
 use crate::peer::PeerCore;
 use crate::peer::batches::{Terms, Ticket};
 use crate::peer::limits::{CallsOfName, Held};
+use crate::peer::status::Choice;
 use crate::wire::bidi::Tier;
 use crate::wire::message::Message;
 
@@ -34,7 +35,7 @@ pub(super) fn try_join(
         || Handle::try_current().is_ok_and(|own| own.id() == peer.node.runtime.id());
     let may_fail_fast = match fail_fast {
         FailFast::Never => false,
-        FailFast::UntilSent => peer.why_unreachable().is_some(),
+        FailFast::UntilSent => peer.why_unreachable(Choice::AnyMember).is_some(),
         FailFast::Always => true,
     };
     if !is_at_home

@@ -1,0 +1,56 @@
+//! Treats a closed port as a hint: the peer is unreachable at once, but it may be starting, or its firewall may be reloading.
+//!
+//! A request that has no other choice gets a [`Grace`], which lasts as long as it would have waited for a silent peer. An open
+//! connection takes no new calls or tells meanwhile, because those would be lost if its process is dead.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Driver;
+use crate::backend::{Backend, BackendLink};
+use crate::error::AssociationError;
+use crate::peer::status::Grace;
+
+/// So long the failure detector takes to find a connection on a LAN silent.
+const SILENT_AFTER: Duration = Duration::from_millis(500);
+
+impl<B: Backend> Driver<B> {
+    /// A dial begins. It has a grace of its own only if nothing recent says that the peer is unreachable.
+    pub(super) fn renew_grace(&mut self) {
+        let status = self.peer.status();
+        if self.active.is_none() && (status.unreachable.is_none() || status.is_outdated()) {
+            self.reachability.grace = Some(self.grace(Instant::now(), self.handshake_limit()));
+        }
+    }
+
+    /// Makes the peer unreachable if the port of the active link is closed.
+    pub(super) fn check_rejection(&mut self) {
+        let is_known = self.peer.status().is_link_rejected();
+        let Some(since) = self.rejected_since().filter(|_| !is_known) else { return };
+        let was_silent = self.is_silent();
+        let fail_fast = if was_silent { Duration::ZERO } else { SILENT_AFTER };
+        self.reachability.grace = Some(self.grace(since, fail_fast));
+        self.reachability.awaits_redial |= !was_silent;
+        self.set_unreachable(AssociationError::PortClosed);
+    }
+
+    pub(super) fn rejected_since(&self) -> Option<Instant> {
+        self.active.as_ref()?.link().rejected_since().map(Instant::from_std)
+    }
+
+    /// Call this whenever the peer's reachability has changed.
+    pub(super) fn hold_tells_if_rejected(&self) {
+        let is_rejected = self.peer.status().is_link_rejected();
+        self.peer.lanes.iter().for_each(|lane| lane.set_paused(is_rejected));
+    }
+
+    /// Whether a call waits in its grace. The peer is then dialled at each tick, as a dial to a silent peer repeats its packets.
+    pub(super) fn is_grace_awaited(&self) -> bool {
+        self.peer.is_link_awaited() && self.peer.status().grace_end(|grace| grace.dial).is_some()
+    }
+
+    fn grace(&self, since: Instant, fail_fast: Duration) -> Grace {
+        Grace { fail_fast: since + fail_fast, dial: since + self.node.config.dial_timeout }
+    }
+}
