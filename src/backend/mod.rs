@@ -14,6 +14,7 @@ mod congestion;
 pub(crate) mod in_process;
 pub(crate) mod quic;
 
+use std::any::Any;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -51,6 +52,11 @@ pub(crate) trait Backend: Send + Sync + 'static {
         std::future::ready(Ok(vec![seed.clone()]))
     }
 
+    /// A recently opened port other than the `used` ones, so that a load balancer chooses anew. `None` if the node can have none.
+    fn spare_port(&self, _used: &[LocalPort]) -> Option<LocalPort> {
+        None
+    }
+
     /// Waits for the next connection that another node opens. `None` once the backend is closed or its socket
     /// has failed. Cancel-safe.
     fn accept(&self) -> impl Future<Output = Option<Self::Incoming>> + Send;
@@ -59,13 +65,26 @@ pub(crate) trait Backend: Send + Sync + 'static {
     fn close(&self) -> impl Future<Output = ()> + Send;
 }
 
+/// A backend's spare port, which stays open while this exists.
+pub(crate) type LocalPort = Arc<dyn Any + Send + Sync>;
+
+/// Both ends of a flow. A load balancer leads all its packets to the same node.
+#[derive(Debug, Clone)]
+pub(crate) struct Flow {
+    /// `None` for the listening port.
+    pub(crate) from: Option<LocalPort>,
+    pub(crate) to: SocketAddr,
+}
+
 /// What a dial knows of the ways to a peer.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Route {
     /// Where the peer was last found. It is tried if the peer's name does not resolve.
     pub(crate) last: Option<SocketAddr>,
-    /// Where an alias has led to the peer. It is tried first, because the peer's own name may not work from here.
-    pub(crate) through: Option<SocketAddr>,
+    /// How an alias has led to the peer. It is tried first, because the peer's own name may not work from here.
+    pub(crate) through: Option<Flow>,
+    /// The only port to dial from, over UDP.
+    pub(crate) from: Option<LocalPort>,
     /// Where another node has responded.
     pub(crate) refused: Vec<SocketAddr>,
     /// Whether a spare port is tried before the listening one, whose flow may be dropped.
@@ -178,6 +197,11 @@ pub(crate) trait BackendLink: Clone + Send + Sync + 'static {
 
     fn echo(&self) -> Echo {
         Echo::default()
+    }
+
+    /// The spare port that the link uses, if any.
+    fn spare_port(&self) -> Option<LocalPort> {
+        None
     }
 
     /// Since when the peer's host has been saying that the port is closed.

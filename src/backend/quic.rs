@@ -42,7 +42,7 @@ use quinn::{
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
-use crate::backend::{Backend, BackendLink, Incoming, Route};
+use crate::backend::{Backend, BackendLink, Incoming, LocalPort, Route};
 use crate::config::{Config, Tcp};
 use crate::error::{AssociationError, BindError};
 use crate::identity::{Identity, ShownBy};
@@ -334,6 +334,12 @@ impl Backend for QuicBackend {
         let record =
             |at: SocketAddr| Address::new(seed.system(), at.ip().to_string(), at.port()).ok();
         Ok(self.common.resolve(seed).await?.into_iter().filter_map(record).collect())
+    }
+
+    fn spare_port(&self, used: &[LocalPort]) -> Option<LocalPort> {
+        let ports = self.common.ports.upgrade().filter(|_| self.common.config.tcp != Tcp::Only)?;
+        let used = Vec::from_iter(used.iter().filter_map(|port| Port::of(port).spare().cloned()));
+        Some(ports.spare(&used)?)
     }
 
     async fn accept(&self) -> Option<QuicIncoming> {

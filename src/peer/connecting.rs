@@ -11,7 +11,8 @@ use tokio::time::Instant;
 use super::caller_link::DynCallerLink;
 use super::shared::PeerCore;
 use super::status::{Choice, Status};
-use crate::error::{AssociationError, PeerError};
+use crate::backend::Flow;
+use crate::error::{AssociationError, CallError, PeerError};
 use crate::telemetry::stats::PeerState;
 use crate::util::tasks::until;
 
@@ -149,12 +150,20 @@ impl PeerCore {
         }
     }
 
-    /// An alias has just led to the peer `at` this address. A dial in flight may still go to an earlier one.
-    pub(crate) fn dial_through(&self, at: Option<SocketAddr>) {
+    /// An alias has just led to the peer over this `flow`. A dial in flight may still use an earlier one.
+    pub(crate) fn dial_through(&self, flow: Option<Flow>) {
+        let at = flow.as_ref().map(|flow| flow.to);
         let mut status = self.status();
-        (status.through, status.restart_dial) = (at, true);
+        (status.through, status.restart_dial, status.is_draining) = (flow, true, false);
         drop(status);
         self.was_found(at);
+    }
+
+    /// Learns from the `error` of a request whether the peer is draining. Nothing else tells that before its goodbye.
+    pub(crate) fn note_failed_request(&self, error: &CallError) {
+        if *error == CallError::ShuttingDown && self.node.is_running() {
+            self.status().is_draining = true;
+        }
     }
 
     /// The peer is alive, perhaps `at` this address, so the next dial need not wait for a backoff.

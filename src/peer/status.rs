@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
 use super::caller_link::DynCallerLink;
+use crate::backend::Flow;
 use crate::error::AssociationError;
 use crate::identity::PeerIdentity;
 use crate::telemetry::event::LostReason;
@@ -36,8 +37,10 @@ pub(crate) struct Status {
     pub(crate) unanswered: Option<Duration>,
     /// Where the peer was last found.
     pub(crate) last_found: Option<SocketAddr>,
-    /// Where an alias has last led to it.
-    pub(crate) through: Option<SocketAddr>,
+    /// How an alias has last led to it.
+    pub(crate) through: Option<Flow>,
+    /// Whether it has refused a request on the present connection because it is shutting down.
+    pub(crate) is_draining: bool,
     /// Set when a dial that has had no response is to begin again. The driver resets it.
     pub(crate) restart_dial: bool,
     /// Set when the peer is known to be back, to end a backoff. The driver resets it.

@@ -378,7 +378,7 @@ impl Seeds {
                 let was_connected = |peer: Arc<PeerCore>| peer.status().associations > 0;
                 let is_known =
                     record == own || self.registry.get(record).is_some_and(was_connected);
-                let found = Found { address: record.clone(), incarnation: None, at: None };
+                let found = Found { address: record.clone(), incarnation: None, flow: None };
                 Entry { value: is_known.then_some(found), ..Entry::new() }
             };
             self.records
@@ -404,7 +404,7 @@ impl Seeds {
             entry.error = found.as_ref().err().map(AssociationError::kind);
         }
         entry.end(&self.registry, record, found.as_ref().err());
-        let Ok(found) = found else {
+        let Ok(mut found) = found else {
             if is_starting {
                 entry.due = Some(Instant::now() + STARTING_INTERVAL);
             }
@@ -419,13 +419,15 @@ impl Seeds {
         if is_other && is_seed && names.all(|name| name.error.is_some()) {
             return;
         }
+        // Taken, because it may keep a spare port open.
+        let at = found.flow.take().map(|flow| flow.to);
         let before = entry.value.replace(found.clone()).filter(|f| f.address == found.address);
         if !self.registry.has_room_for(&found.address) {
             return;
         }
         // This fails for the node itself.
         let Ok(peer) = self.registry.peer(&found.address) else { return };
-        peer.was_found(found.at);
+        peer.was_found(at);
         let restarted = differ(before.and_then(|f| f.incarnation), found.incarnation);
         if (restarted || !is_member(&found.address)) && !self.absent.contains(&found.address) {
             self.absent.push_back(found.address);

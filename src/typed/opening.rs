@@ -271,9 +271,14 @@ pub(crate) async fn accepted<W>(
         Ending::at(if lacks_memory { Limit::TotalMemory } else { Limit::MaxStreams }, error)
     })?;
     let first = watch.run(poll_fn(|cx| reader.poll(cx))).await?;
-    match first.map_err(|error| Ending::at(reader.limit(), error))? {
-        Some(Frame { kind: Kind::Accepted, .. }) => Ok((reader, writer)),
-        Some(refusal) => Err(refusal.into()),
-        None => Err(CallError::Cancelled.into()),
+    let ending = match first {
+        Ok(Some(Frame { kind: Kind::Accepted, .. })) => return Ok((reader, writer)),
+        Ok(Some(refusal)) => refusal.into(),
+        Ok(None) => CallError::Cancelled.into(),
+        Err(error) => Ending::at(reader.limit(), error),
+    };
+    if let Ending::Call(error) = &ending {
+        peer.0.note_failed_request(error);
     }
+    Err(ending)
 }

@@ -1,7 +1,6 @@
 //! [`Channel`]: the transport of a generated client.
 
 use std::collections::BTreeSet;
-use std::error::Error;
 use std::fmt;
 use std::pin::pin;
 use std::sync::{Arc, LazyLock};
@@ -252,14 +251,7 @@ impl Rpc {
             pin!(target.rpc(self, headers, body, Some(endpoint))),
         )
         .await;
-        let response = response.ok_or_else(|| Status::from_error(TimeoutExpired(()).into()))?;
-        response.inspect_err(|status| {
-            if let Some(CallError::ShuttingDown) =
-                status.source().and_then(|cause| cause.downcast_ref())
-            {
-                endpoint.forget_server();
-            }
-        })
+        response.ok_or_else(|| Status::from_error(TimeoutExpired(()).into()))?
     }
 
     fn counter(&self, node: &ClusterTransport) -> CodeCounter {

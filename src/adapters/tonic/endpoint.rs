@@ -178,15 +178,6 @@ impl Endpoint {
         ))
     }
 
-    /// The server is shutting down, so its name may lead to another one by now.
-    pub(super) fn forget_server(&self) {
-        if let Some(node) = self.running_node()
-            && let Ok(alias) = self.alias_for(&node)
-        {
-            node.forget_alias(&alias);
-        }
-    }
-
     /// In process, a node is found only in the right system.
     fn alias_for(&self, node: &ClusterTransport) -> Result<Address, PeerError> {
         Ok(Address::new(node.address().system(), self.alias.host(), self.alias.port())?)

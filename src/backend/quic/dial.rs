@@ -21,7 +21,7 @@ use super::link::{QuicLink, canonical};
 use super::over_tcp::ended;
 use super::path::Port;
 use super::windows::Windows;
-use crate::backend::{BackendLink, Route};
+use crate::backend::{BackendLink, Flow, Route};
 use crate::config::Tcp;
 use crate::error::AssociationError;
 use crate::identity::{Naming, ShownBy, bare_host};
@@ -72,8 +72,9 @@ impl Dialler {
         let by_host = self.common.config.policy.naming == Naming::Host;
         let host = if route.any_name || !by_host { ANY_HOST } else { peer.host() };
         let by_name = self.dial_name(peer, host, route);
-        let Some(through) = route.through else { return by_name.await };
-        let mut through = Box::pin(self.race(vec![through], host, route));
+        let Some(Flow { from, to }) = route.through.clone() else { return by_name.await };
+        let same_flow = Route { from, ..route.clone() };
+        let mut through = Box::pin(self.race(vec![to], host, &same_flow));
         match timeout(NEXT_ADDRESS_AFTER, &mut through).await {
             Ok(Ok(link)) => Ok(link),
             Ok(Err(error)) => {
@@ -136,7 +137,9 @@ impl Dialler {
         let over_udp = self.race_ports(addresses.clone(), host, route);
         match (self.common.config.tcp, route.only) {
             (Tcp::Only, _) | (_, Some(Carrier::Tcp)) => over_tcp().await,
-            (Tcp::Fallback, None) => fall_back(over_udp, self.tcp_after(), over_tcp).await,
+            (Tcp::Fallback, None) if route.from.is_none() => {
+                fall_back(over_udp, self.tcp_after(), over_tcp).await
+            }
             _ => over_udp.await,
         }
     }
@@ -157,6 +160,9 @@ impl Dialler {
             let dialler = Self { port, ..self.clone() };
             first_of(addresses.clone(), |to| dialler.clone().connect(to, host.to_owned())).await
         };
+        if let Some(port) = &route.from {
+            return from(Port::of(port)).await;
+        }
         let first = route.spare_first.then(spare).flatten().unwrap_or_default();
         let listening_second = matches!(first, Port::Spare(_));
         let second = || if listening_second { Some(Port::Listening) } else { spare() };

@@ -21,7 +21,9 @@ use super::path::Path;
 use super::settings::streams;
 use super::socket::tcp::Tunnel;
 use super::timestamps::{Exchange, PROBE};
-use crate::backend::{BackendLink, Echo, Probe, SendHalf, Sizes, StreamMonitor, Traffic};
+use crate::backend::{
+    BackendLink, Echo, LocalPort, Probe, SendHalf, Sizes, StreamMonitor, Traffic,
+};
 use crate::error::AssociationError;
 use crate::identity::{
     Certificate, CertificateFailure, CertificateProblem, Naming, PeerIdentity, ShownBy, Side,
@@ -339,6 +341,10 @@ impl BackendLink for QuicLink {
         let sizes = Sizes { lost_packets, lost_bytes, ..echo.sizes };
         let (heard, sent) = (stats.udp_rx.datagrams, stats.udp_tx.datagrams);
         Echo { heard, sent, handshakes, sizes, ..echo }
+    }
+
+    fn spare_port(&self) -> Option<LocalPort> {
+        Some(self.path.port().spare()?.clone())
     }
 
     fn rejected_since(&self) -> Option<Instant> {

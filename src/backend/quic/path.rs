@@ -25,7 +25,7 @@ use tokio::sync::Notify;
 use super::large::{Ack, Gate, Policy, Sent, Size};
 use super::socket::{Closable, Split};
 use super::timestamps::Timestamps;
-use crate::backend::{Echo, Probe, Sizes};
+use crate::backend::{Echo, LocalPort, Probe, Sizes};
 use crate::util::sync::Mutex;
 use crate::wire::parts::Token;
 
@@ -53,7 +53,12 @@ impl Port {
         self.spare().and_then(|spare| spare.local_addr().ok()).unwrap_or(listening).port()
     }
 
-    fn spare(&self) -> Option<&Arc<Closable>> {
+    /// The port that [`Backend::spare_port`](crate::backend::Backend::spare_port) has returned.
+    pub(super) fn of(port: &LocalPort) -> Self {
+        Arc::clone(port).downcast().map_or(Self::Listening, Self::Spare)
+    }
+
+    pub(super) fn spare(&self) -> Option<&Arc<Closable>> {
         match self {
             Self::Listening => None,
             Self::Spare(socket) => Some(socket),

@@ -57,8 +57,13 @@ impl<B: Backend> Driver<B> {
         // A dialler's connection tries other ports by itself.
         let spare_first = silent && matches!(self.association.active(), Some(LinkId::Incoming(_)));
         let (last, only) = (peer.status().last_found, self.carrier.next.take());
-        let route =
-            Route { last, through: peer.status().through, spare_first, only, ..Route::default() };
+        let route = Route {
+            last,
+            through: peer.status().through.clone(),
+            spare_first,
+            only,
+            ..Route::default()
+        };
         let dial = async move {
             let may_proceed = |handle| async {
                 let (proceed, told) = oneshot::channel();
@@ -119,7 +124,7 @@ impl<B: Backend> Driver<B> {
         status.incarnation = Some(instance.incarnation);
         status.last_error = None;
         (status.unreachable, status.eviction, self.evicted) = (None, None, None);
-        status.grace = None;
+        (status.grace, status.is_draining) = (None, false);
         status.identity = handle.identity();
         status.last_found = handle.info().remote.map(|remote| match link {
             LinkId::Dialled(_) => remote,

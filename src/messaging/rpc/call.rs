@@ -300,7 +300,8 @@ impl<A> Future for Call<A> {
         {
             tracing::warn!(peer = %peer.address(), name = ?of_name.name, "the peer has no handler for this call");
         }
-        let (response, mut measured) = result?;
+        let (response, mut measured) =
+            result.inspect_err(|error| peer.0.note_failed_request(error))?;
         let decoded = decode(response);
         measured.end(decoded.as_ref().map(drop).map_err(Failure::from));
         Poll::Ready(decoded)
