@@ -34,12 +34,16 @@ async fn plain_client_takes_any_url_and_the_handler_sees_its_authority() {
         authorities.send(request.uri().authority().unwrap().to_string()).unwrap();
         request
     };
-    serve_routes(&node, service(&Server::default()).map_request(note)).unwrap();
+    // A boxed service is not `Sync`.
+    serve_routes(&node, service(&Server::default()).map_request(note).boxed_clone()).unwrap();
     for (scheme, host, path) in
         [("http://", "localhost", ""), ("https://", "127.0.0.1", "/"), ("", "localhost", "")]
     {
         let url = format!("{scheme}{host}:{port}{path}");
-        for endpoint in [Endpoint::new(&url), url.parse::<http::Uri>().unwrap().try_into()] {
+        let uri: http::Uri = url.parse().unwrap();
+        for endpoint in
+            [Endpoint::new(&url), uri.try_into(), url.as_str().try_into(), url.clone().try_into()]
+        {
             let channel = endpoint.unwrap().credentials(&secret).connect().await.unwrap();
             TestClient::new(channel).unary(Message::default()).await.unwrap();
             assert_eq!(seen.recv().await.unwrap(), format!("{host}:{port}"));

@@ -212,3 +212,19 @@ impl TryFrom<Uri> for Endpoint {
         Self::new(uri)
     }
 }
+
+impl TryFrom<&str> for Endpoint {
+    type Error = AddressError;
+
+    fn try_from(url: &str) -> Result<Self, AddressError> {
+        Self::new(url)
+    }
+}
+
+impl TryFrom<String> for Endpoint {
+    type Error = AddressError;
+
+    fn try_from(url: String) -> Result<Self, AddressError> {
+        Self::new(url)
+    }
+}

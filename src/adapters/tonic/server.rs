@@ -43,6 +43,7 @@ use crate::peer::pipeline::table::{Entry, RequestKind};
 use crate::peer::pipeline::{PANICKED, nesting};
 use crate::transport::ClusterTransport;
 use crate::typed::frames::encode_value;
+use crate::util::sync::Mutex;
 use crate::util::tasks::{BoxFuture, catch_panic, until};
 use crate::wire::bidi::Tier;
 use crate::wire::call;
@@ -80,7 +81,7 @@ where
     S::Error: Into<BoxError>,
     B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
-    register(node, S::NAME, service)
+    register(node, S::NAME, move || service.clone())
 }
 
 /// Passes the RPCs of all other services to `routes`, such as tonic's `Routes` inside the layers of your `Server::builder()`.
@@ -92,23 +93,30 @@ where
 /// [`HandlerExists`]: this function was called for the node before.
 pub fn serve_routes<S, B>(node: &ClusterTransport, routes: S) -> Result<(), HandlerExists>
 where
-    S: Service<Request<Body>, Response = Response<B>> + Clone + Send + Sync + 'static,
+    S: Service<Request<Body>, Response = Response<B>> + Clone + Send + 'static,
     S::Future: Send,
     S::Error: Into<BoxError>,
     B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
-    register(node, "", routes)
+    // The mutex only makes it `Sync`.
+    let routes = Mutex::new(routes);
+    register(node, "", move || routes.lock().clone())
 }
 
-fn register<S, B>(node: &ClusterTransport, name: &str, service: S) -> Result<(), HandlerExists>
+/// `service` returns the service for one RPC.
+fn register<S, B>(
+    node: &ClusterTransport,
+    name: &str,
+    service: impl Fn() -> S + Send + Sync + 'static,
+) -> Result<(), HandlerExists>
 where
-    S: Service<Request<Body>, Response = Response<B>> + Clone + Send + Sync + 'static,
+    S: Service<Request<Body>, Response = Response<B>> + Send + 'static,
     S::Future: Send,
     S::Error: Into<BoxError>,
     B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
     let respond: Box<Respond> = Box::new(move |request| {
-        let mut service = service.clone();
+        let mut service = service();
         Box::pin(async move {
             let response = async {
                 poll_fn(|cx| service.poll_ready(cx)).await.map_err(Into::into)?;
