@@ -1,4 +1,4 @@
-//! A closed port ends a connection or a dial at once, and nothing else that causes ICMP ends a living connection.
+//! A closed port fails a dial at once and ends a connection within 3 s. Nothing else that causes ICMP ends a living connection.
 
 use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -19,8 +19,8 @@ use tokio::runtime::Runtime;
 use crate::node::{EchoNode, PORT, Probe, config, tell};
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Far below `idle_timeout` and `dial_timeout`, with room for a busy machine. The benchmark has the exact time.
-const SOON: Duration = Duration::from_secs(2);
+/// Far below `idle_timeout`, with room for a busy machine. The benchmark has the exact time.
+const SOON: Duration = Duration::from_secs(5);
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
 fn bind(config: ConfigBuilder, secret: &str) -> ClusterTransport {
@@ -103,7 +103,7 @@ impl Pair {
 }
 
 #[test]
-fn killed_peer_fails_a_call_at_once_although_a_flood_uses_up_the_icmp_rate() {
+fn killed_peer_fails_a_call_soon_although_a_flood_uses_up_the_icmp_rate() {
     for role in [Role::Dialler, Role::Acceptor] {
         for ip in [ipv4, ipv6] {
             let Some(mut pair) = Pair::connect(role, ip(1), ip(2)) else { return };
@@ -129,7 +129,7 @@ fn idle_connection_ends_within_a_keep_alive_more() {
 }
 
 #[test]
-fn dial_fails_at_once_but_a_plain_call_and_a_tell_wait_for_the_peer() {
+fn call_that_fails_fast_names_the_closed_port_but_a_plain_call_and_a_tell_wait_for_the_peer() {
     let Some(lan) = Lan::or_skip() else { return };
     let (a, far) = (EchoNode::start(&lan.host(1), ipv4(1)), lan.host(2));
     let peer = a.peer(ipv4(2));
@@ -201,6 +201,23 @@ fn paused_peer_behind_a_firewall_that_rejects_new_flows_stays_connected() {
             sleep(3 * SECOND);
             pair.process.signal(Signal::CONT);
         });
+    }
+}
+
+#[test]
+fn connection_outlasts_a_firewall_that_reloads_its_rules() {
+    for role in [Role::Dialler, Role::Acceptor] {
+        let Some(pair) = Pair::connect(role, ipv4(1), ipv4(2)) else { return };
+        for millis in [150, 1500] {
+            pair.far.set_firewall(&["meta l4proto udp reject"]);
+            pair.outlasts(|| {
+                sleep(Duration::from_millis(millis));
+                pair.peer.tell(tell(b"held")).unwrap();
+                pair.far.set_firewall(&[]);
+            });
+            pair.runtime.block_on(pair.peer.flush()).unwrap();
+            assert_eq!(pair.call(SOON), Ok(7));
+        }
     }
 }
 

@@ -156,9 +156,12 @@ impl Host {
     /// Replaces the nftables rules for incoming packets, such as `udp dport 7000 drop`.
     pub fn set_firewall(&self, rules: &[&str]) {
         let chain = format!("type filter hook input priority 0\n{}", rules.join("\n"));
-        let script =
-            format!("flush ruleset\ntable inet test {{\nchain input {{\n{chain}\n}}\n}}\n");
-        self.try_run("nft -f -", &script).unwrap();
+        self.set_ruleset(&format!("table inet test {{\nchain input {{\n{chain}\n}}\n}}"));
+    }
+
+    /// Replaces all nftables rules in one step.
+    pub fn set_ruleset(&self, tables: &str) {
+        self.try_run("nft -f -", &format!("flush ruleset\n{tables}\n")).unwrap();
     }
 
     fn try_run(&self, line: &str, input: &str) -> io::Result<String> {
