@@ -52,24 +52,29 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// The time from a kill of the server to the error of the next call. It needs namespaces, because loopback has no limit on ICMP.
+/// The time from a kill of the server until a call fails, or until a group can move on. It needs namespaces, because loopback has no
+/// limit on ICMP.
 pub(crate) fn run_kill(options: &Options, report: &mut Report) -> Result<()> {
     if !options.selects("production-kill") {
         return Ok(());
     }
-    let rounds =
-        interleave("kill", options.rounds(5), &[Equipment::Bare, Equipment::Tonic], |equipment| {
-            let network = Network::new(Path::Lan { mtu: 1500 })?;
-            let (mut client, server) = start(&network, *equipment)?;
-            client.request::<f64>(&Work::Calls(Duration::from_millis(200)))?;
-            let begin = Instant::now();
-            drop(server);
-            anyhow::ensure!(client.request::<f64>(&Work::Calls(Duration::from_secs(1))).is_err());
-            Ok(begin.elapsed().as_secs_f64() * 1e3)
-        })?;
-    let mut table = Table::new(["cluster-quic, ms", "tonic, ms"]);
+    let calls = Work::Calls(Duration::from_secs(1));
+    let subjects =
+        [(Equipment::Bare, Work::GroupCall), (Equipment::Bare, calls), (Equipment::Tonic, calls)];
+    let rounds = interleave("kill", options.rounds(5), &subjects, |(equipment, work)| {
+        let network = Network::new(Path::Lan { mtu: 1500 })?;
+        let (mut client, server) = start(&network, *equipment)?;
+        client.request::<f64>(&Work::Calls(Duration::from_millis(200)))?;
+        let begin = Instant::now();
+        drop(server);
+        let has_succeeded = client.request::<f64>(work).is_ok();
+        anyhow::ensure!(has_succeeded == matches!(work, Work::GroupCall));
+        Ok(begin.elapsed().as_secs_f64() * 1e3)
+    })?;
+    let mut table =
+        Table::new(["a group's response, ms", "a lone call's error, ms", "tonic's error, ms"]);
     table.push(rounds.into_iter().map(|rounds| format!("{:.0}", median(rounds))));
-    report.table("From a kill to the first error", "", table);
+    report.table("From a kill to the first result", "", table);
     Ok(())
 }
 

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use cluster_quic::group::Group;
 use cluster_quic::{
     Address, CallContext, ClusterTransport, Config, Identity, Intercepted, Method, Runtime, Topic,
     Upload, WeakTransport,
@@ -13,6 +14,7 @@ use interop::{Message, TestClient, TestServer};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use serde_json::json;
+use tokio::sync::watch;
 use tonic::metadata::MetadataValue;
 use tonic::service::InterceptorLayer;
 use tonic::transport::server::TcpIncoming;
@@ -68,6 +70,8 @@ pub(super) enum Work {
     Calls(Duration),
     Topic(Duration),
     Upload(Duration),
+    /// One idempotent call to a group, which gains the client itself as a second member once the server has the call.
+    GroupCall,
 }
 
 #[derive(Clone)]
@@ -188,7 +192,9 @@ impl Client {
             }
             (Self::Tonic { .. }, _) => anyhow::bail!("tonic only makes calls"),
         };
-        ECHO.call(&sender, &to, &payload).await?;
+        if !matches!(work, Work::GroupCall) {
+            ECHO.call(&sender, &to, &payload).await?;
+        }
         let (begin, mut sent) = (Instant::now(), 0);
         let goes_on = |sent: u64, time| !sent.is_multiple_of(1024) || begin.elapsed() < time;
         match work {
@@ -213,6 +219,13 @@ impl Client {
                     sent += 1;
                 }
                 anyhow::ensure!(upload.finish().await? == sent, "items are missing");
+            }
+            Work::GroupCall => {
+                let (members, watched) = watch::channel(vec![to]);
+                let group = Group::watch(&node, watched, Vec::clone);
+                let join = async { members.send_modify(|all| all.push(node.address().clone())) };
+                tokio::join!(biased; group.any(ECHO.idempotent(), &payload), join).0?;
+                sent += 1;
             }
         }
         Ok(sent as f64 / begin.elapsed().as_secs_f64())
