@@ -120,8 +120,8 @@ impl<Q, T, E> Feed<Q, T, E> {
     /// needs it.
     ///
     /// The server's declaration decides. Set a small value if subscribers [share a queue](crate::manual::guide#feeds).
-    /// The stream's rate is at most `bytes` per RTT. Whatever you
-    /// set, up to 32 KiB and two further items may be buffered, or a `stream_window` with a peer on 0.1.4.
+    /// The stream's rate is at most `bytes` per RTT. The buffers of both nodes may together hold twice `bytes`, 32 KiB and two further
+    /// items, or a `stream_window` with a peer on 0.1.4.
     #[must_use]
     pub const fn read_ahead(self, bytes: usize) -> Self {
         Self { read_ahead: Some(bytes), ..self }

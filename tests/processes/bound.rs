@@ -253,7 +253,13 @@ async fn load_that_does_not_fit(seed: u64) {
         star.client().await;
         let (client, to) = (star.last(), star.server.address().clone());
         let kind = kinds[n % kinds.len()];
-        for _ in 0..count {
+        for started in 0..count {
+            // The first items of streams that open together are outside the limit.
+            if matches!(kind, Kind::Subscriptions | Kind::Sessions)
+                && started % (16 * MIB / len) == 0
+            {
+                sleep(MS(5)).await;
+            }
             let (client, to) = (client.clone(), to.clone());
             tasks.spawn(async move {
                 let open: Box<dyn Send> = match kind {

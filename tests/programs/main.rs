@@ -25,6 +25,7 @@ mod program;
 mod saturation;
 mod shared_feeds;
 mod shortage;
+mod stalled;
 mod stream_handlers;
 mod streams;
 

@@ -70,25 +70,6 @@ async fn paused_handlers_that_wait_for_each_other_or_make_calls_finish() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn paused_feeds_reach_a_subscriber_that_reads_them_in_any_pattern() {
-    for items_at_a_time in [1, 3] {
-        let mut star = star(10_000.0);
-        serve_rows(&star.server);
-        let to = star.client().await.address().clone();
-        let subscribe = |_| ROWS.subscribe(&star.last(), &to, &(3, MIB));
-        let feeds = join_all((0..230).map(subscribe)).await;
-        let mut feeds = Vec::from_iter(feeds.into_iter().map(Result::unwrap));
-        for _ in 0..3 / items_at_a_time {
-            for feed in &mut feeds {
-                for _ in 0..items_at_a_time {
-                    timeout(SECOND, feed.recv()).await.unwrap().unwrap().unwrap();
-                }
-            }
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_stream_that_is_read_passes_a_thousand_stalled_ones() {
     for (total, items_read) in [(256, 0), (512, 0), (256, 4)] {
         let simulation = Simulation::new(1, Link::new().delay(MS(1)).rate(125_000_000));

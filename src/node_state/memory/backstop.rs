@@ -1,7 +1,9 @@
-//! Pauses running handlers whose output would otherwise exceed the total.
+//! Pauses running handlers of calls whose responses would otherwise exceed the total.
 //!
 //! A paused handler may hold the application's locks, so this is the last resort. It applies only while the account is overfull, and
-//! only to handlers whose earlier output is still unsent. That output leaves without the help of any handler.
+//! only while earlier responses of the method to the same peer are unsent. Those leave without the help of any handler.
+//!
+//! Streams are never paused. Their items leave only when the peer's application reads them, and that may wait for the paused stream.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -13,7 +15,7 @@ use tokio::sync::{Mutex, watch};
 use super::Holder;
 use crate::node_state::decisions::log_decision;
 
-/// For the output that one holder is charged with.
+/// For the responses that one holder is charged with.
 #[derive(Debug)]
 pub(crate) struct Backstop {
     pub(crate) holder: Arc<Holder>,

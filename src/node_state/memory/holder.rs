@@ -127,9 +127,10 @@ impl Holder {
         charge.try_grow(bytes, self.threshold(bytes)).then_some(charge)
     }
 
-    /// Like [`try_charge`](Self::try_charge), but a holder that has nothing gets them unless the account is [overfull](Self::is_overfull).
+    /// Like [`try_charge`](Self::try_charge), but a holder that has nothing gets them unless that makes it [overfull](Self::is_overfull).
     pub(crate) fn try_charge_first(self: &Arc<Self>, bytes: u64) -> Option<Charge> {
-        let is_first = self.held() == 0 && !self.is_overfull();
+        let used = self.account.usage.used.load(SeqCst);
+        let is_first = self.held() == 0 && used + bytes <= self.overfull_at();
         if is_first { Some(self.charge(bytes)) } else { self.try_charge(bytes) }
     }
 
@@ -173,11 +174,11 @@ impl Holder {
         }
     }
 
-    /// The use at which the total is about to be exceeded: 0.8 of it for the largest holder, and up to 0.9 for smaller ones.
+    /// The use at which the total is about to be exceeded: 0.8 of it for the largest holder, and up to 0.83 for smaller ones.
     fn overfull_at(&self) -> u64 {
         let (account, steps) = (&self.account, TOP_LEVEL as u64);
         let smallness = steps.min(account.halvings(self.held()) as u64);
-        account.nearly_full_at() + account.total / 10 / steps * smallness
+        account.nearly_full_at() + account.total / 32 / steps * smallness
     }
 
     pub(super) fn is_overfull(&self) -> bool {

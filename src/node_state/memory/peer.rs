@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use tokio::sync::Semaphore;
-
 use super::holder::Name;
 use super::{Account, Backstop, Charge, Class, Holder, Need};
 use crate::node_state::decisions::log_decision;
@@ -33,9 +31,7 @@ pub(crate) struct PeerMemory {
     /// What byte streams have written, until the peer has it.
     pub(crate) send_buffers: Arc<Holder>,
     /// The items of typed streams that flow control holds back.
-    pub(crate) unsent_items: Arc<Backstop>,
-    /// Lets one feed that is being read go on while the others are paused, because its subscriber may read them one after another.
-    pub(crate) exempt_feed: Arc<Semaphore>,
+    pub(crate) unsent_items: Arc<Holder>,
     /// The bytes of streams that need no credit and have no reservation, from their arrival until the application has them.
     pub(crate) unread: Arc<Holder>,
     pub(crate) gossip: Arc<Holder>,
@@ -62,8 +58,7 @@ impl PeerMemory {
             read_ahead: holder(Need::ReadAhead, "unread data from"),
             windows: holder(Need::Ordinary, "windows of streams from"),
             send_buffers: holder(Need::Ordinary, "data of streams to"),
-            unsent_items: Backstop::new(holder(Need::ReadAhead, "unsent items to")),
-            exempt_feed: Arc::new(Semaphore::new(1)),
+            unsent_items: holder(Need::ReadAhead, "unsent items to"),
             unread: holder(Need::Urgent, "unread items from"),
             gossip: holder(Need::Urgent, "gossip from"),
             tells: holder(Need::Ordinary, "tells from"),
@@ -131,7 +126,9 @@ impl PeerMemory {
 
     /// Like [`admit_call`](Self::admit_call), for a stream that this node serves with so many `bytes`.
     pub(crate) fn admit_stream(&self, bytes: u64) -> Option<Charge> {
-        let charge = self.streams.try_charge(bytes);
+        let exceptionally =
+            || self.may_exceed_share_of_streams().then(|| self.streams.charge(bytes));
+        let charge = self.streams.try_charge(bytes).or_else(exceptionally);
         if charge.is_none() {
             log_decision!(
                 state = self.streams.describe(bytes),
@@ -139,5 +136,13 @@ impl PeerMemory {
             );
         }
         charge
+    }
+
+    /// Responses and unsent items can fill the account beyond every share. A peer with few streams has not caused that, so it may
+    /// still open some. One whose own items are unsent stops earlier, and so leaves room for the others.
+    fn may_exceed_share_of_streams(&self) -> bool {
+        let (used, total) = (self.account.used(), self.account.total);
+        let limit_percent = if self.unsent_items.held() > total / 4 { 85 } else { 90 };
+        self.streams.held() < total / 64 && used < total / 100 * limit_percent
     }
 }

@@ -33,7 +33,10 @@ async fn large_responses_of_a_method_fit_into_a_small_container() {
     for client in &clients {
         client.connect(&format!("{}:{}", address.host(), address.port())).await.unwrap();
     }
-    let read = async |client| READ.call(client, &address, &()).await.map(|bytes| bytes.len());
+    // A busy machine needs longer than the default deadline for a gibibyte.
+    let read = async |client| {
+        READ.call(client, &address, &()).within(kit::LIMIT).await.map(|bytes| bytes.len())
+    };
     let reads = clients.iter().cycle().take(CLIENTS * READS_PER_CLIENT).map(read);
     let lengths = timeout(kit::LIMIT, try_join_all(reads)).await;
     server.finish();

@@ -130,7 +130,7 @@ async fn dispatch(
                 let name = fields.text("").map_err(malformed)?;
                 // The end of the byte stream is on its way to the subscriber.
                 let Some(queues) = queues() else { continue };
-                let memory = Arc::clone(&from.0.memory.unsent_items.holder);
+                let memory = Arc::clone(&from.0.memory.unsent_items);
                 let share = StreamWriter::of(Share::new(id, queues, memory));
                 let writer = FrameWriter::new(Some(share), &from.0);
                 let (credit, granted) = watch::channel(WINDOW);

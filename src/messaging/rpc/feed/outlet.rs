@@ -10,14 +10,13 @@ use futures_core::Stream;
 use futures_util::future::Either;
 use futures_util::stream;
 use serde::Serialize;
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 use tokio::task::{coop, yield_now};
 use tokio::time::{Instant, timeout_at};
 
 use super::batch::Batch;
 use crate::error::CallError;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
-use crate::node_state::memory::{Backstop, pausable};
 use crate::node_state::{Load, NodeState, OpenSubscription, SMALL_BATCH_BYTES};
 use crate::payload::cbor::Arrays;
 use crate::peer::pipeline::intercept::Failure;
@@ -47,8 +46,6 @@ pub(crate) struct Out {
     /// The cost up to which the subscriber takes items, if it counts them. Others rely on their stream's flow control.
     credit: Option<watch::Receiver<u64>>,
     arrays: Arrays,
-    /// A permit of its peer's `exempt_feed`.
-    exemption: Option<OwnedSemaphorePermit>,
     /// The length of the last batch. The next one is likely to be the same.
     batch_len: usize,
     /// Whether the last batch has ended because the stream was pending.
@@ -85,7 +82,6 @@ impl Out {
             used: 0,
             credit,
             arrays,
-            exemption: None,
             batch_len: 0,
             is_pending: false,
             was_idle: true,
@@ -145,8 +141,7 @@ impl Out {
         loop {
             let next = async {
                 self.ready().await;
-                let backstop = self.backstop();
-                pausable(pin!(self.next_item(items.as_mut())), backstop).await
+                self.next_item(items.as_mut()).await
             };
             // Sending is outside of this, so that no item is dropped.
             let next = tokio::select! {
@@ -227,19 +222,6 @@ impl Out {
         {
             // The subscription is cancelled, and its task is being aborted.
             pending().await
-        }
-    }
-
-    /// What may pause the stream before its next item. One subscription whose last item has just left is exempt.
-    fn backstop(&mut self) -> impl Fn() -> Option<Arc<Backstop>> + use<> {
-        let memory = Arc::clone(&self.writer.memory);
-        let needs_exemption = self.used > 0 && memory.account.is_nearly_full();
-        let exemption = || Arc::clone(&memory.exempt_feed).try_acquire_owned().ok();
-        let held = self.exemption.take();
-        self.exemption = if needs_exemption { held.or_else(exemption) } else { None };
-        let may_pause = self.exemption.is_none();
-        move || {
-            (may_pause && memory.account.is_nearly_full()).then(|| Arc::clone(&memory.unsent_items))
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::{OwnedMappedMutexGuard, OwnedMutexGuard, watch};
+use tokio::sync::{OwnedMappedMutexGuard, OwnedMutexGuard};
 use tokio::task::JoinSet;
 use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
@@ -15,7 +15,7 @@ use crate::backend::StreamMonitor;
 use crate::error::CallError;
 use crate::messaging::rpc::stream::{StreamWriter, call_error};
 use crate::node_state::NodeState;
-use crate::node_state::memory::{Charge, PeerMemory};
+use crate::node_state::memory::Charge;
 use crate::peer::PeerCore;
 use crate::util::sync::Mutex;
 use crate::wire::frame::CHUNK;
@@ -37,7 +37,6 @@ pub(crate) struct FrameWriter {
     /// `None` unless it has a byte stream of its own.
     pub(crate) monitor: Option<Arc<dyn StreamMonitor>>,
     pub(crate) node: Arc<NodeState>,
-    pub(crate) memory: Arc<PeerMemory>,
 }
 
 struct Background {
@@ -51,8 +50,6 @@ struct Background {
     writing: usize,
     /// For `writing` and `joined`.
     memory: Charge,
-    /// Set while the task runs.
-    unsent: Option<watch::Receiver<()>>,
     /// The most bytes of frames that are encoded together, or that join.
     max_batch: usize,
 }
@@ -84,7 +81,6 @@ impl Background {
         let frames = self.joined.take().filter(|frames| !frames.is_empty());
         self.joined = frames.is_some().then(Vec::new);
         self.writing = frames.as_ref().map_or(0, Vec::capacity);
-        self.unsent.take_if(|_| frames.is_none());
         self.update_charge();
         frames
     }
@@ -108,8 +104,7 @@ impl FrameWriter {
             joined: None,
             written_at: None,
             writing: 0,
-            memory: peer.memory.unsent_items.holder.charge(0),
-            unsent: None,
+            memory: peer.memory.unsent_items.charge(0),
             max_batch: usize::MAX,
         };
         Self {
@@ -117,7 +112,6 @@ impl FrameWriter {
             writer: Arc::new(writer.into()),
             background: Arc::new(Mutex::new(background)),
             node: Arc::clone(&peer.node),
-            memory: Arc::clone(&peer.memory),
         }
     }
 
@@ -253,7 +247,6 @@ impl Vacancy<'_> {
         let mut background = of.background.lock();
         background.joined = Some(joined);
         background.writing = len;
-        background.unsent = Some(of.memory.unsent_items.hold());
         background.update_charge();
         while background.task.try_join_next().is_some() {}
         background.task.spawn_on(write, &of.node.runtime);
