@@ -1,4 +1,4 @@
-//! One test for each rule of the [`Judge`].
+//! One test for each rule of the [`Judge`], and of the reports that it gets.
 
 use super::*;
 
@@ -125,4 +125,52 @@ fn a_burst_is_served_to_its_end_but_a_lasting_excess_needs_time_to_spare() {
     assert_eq!(link.judge.time_to_start(began, budget), Duration::from_secs(1));
     link.judge.time_to_start(began + Duration::from_secs(3), budget);
     assert_eq!(link.judge.time_to_start(began, budget), Duration::from_secs(4));
+}
+
+/// A message of 100 bytes with 8 s. After `elapsed_secs` it reports that the missing bytes have fallen from `before` to `missing`.
+async fn reported(elapsed_secs: f64, before: usize, missing: usize) -> Transfer {
+    let (all, budget) = (Arc::new(Transfers::default()), Duration::from_secs(8));
+    let transfer = all.begin(Flow::new(NameId::MIN, budget), 100, after(budget));
+    tokio::time::advance(Duration::from_secs_f64(elapsed_secs)).await;
+    transfer.report(transfer.began, before, missing);
+    transfer
+}
+
+fn is_late(transfer: &Transfer) -> bool {
+    transfer.all.judge.lock().late.contains_key(&transfer.flow)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flow_is_late_when_a_message_is_behind_its_pace() {
+    assert!(is_late(&reported(4.0, 100, 51).await));
+    assert!(!is_late(&reported(4.0, 100, 49).await));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_young_message_is_not_judged() {
+    let young = reported(0.9, 100, 99).await;
+    assert!(!is_late(&young) && young.all.judge.lock().period.is_none());
+    assert!(is_late(&reported(1.1, 100, 99).await));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_message_is_not_late() {
+    assert!(!is_late(&reported(4.0, 90, 90).await));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_message_that_moves_without_finishing_shows_a_busy_link() {
+    for (before, missing, is_busy) in [(90, 80, true), (90, 90, false), (90, 0, false)] {
+        let transfer = reported(4.0, before, missing).await;
+        assert_eq!(transfer.all.judge.lock().busy_at.is_some(), is_busy, "{before} to {missing}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_turn_is_needed_once_the_slow_messages_have_stopped_moving() {
+    let transfer = reported(4.0, 100, 90).await;
+    transfer.all.judge.lock().limit = Link::saturated().judge.limit;
+    assert!(transfer.needs_turn());
+    tokio::time::advance(2 * PERIOD).await;
+    assert!(!transfer.needs_turn());
 }

@@ -8,6 +8,9 @@
 //!
 //! In a burst all handlers have started before the first response shows its length. The [`Backstop`] is for those.
 
+#[cfg(test)]
+mod tests;
+
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::pin;
