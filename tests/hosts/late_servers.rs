@@ -187,3 +187,40 @@ fn calls_and_tells_are_not_sent_to_a_dead_process() {
     client.runtime.block_on(peer.flush()).unwrap();
     assert_eq!(second.notes.load(Relaxed), 1);
 }
+
+#[test]
+fn shutdown_delivers_tells_once_the_rejections_have_ended() {
+    let Some(lan) = Lan::or_skip() else { return };
+    let (client, far) = (Server::start(&lan.host(1), ipv4(1)), lan.host(2));
+    let (server, to) = (Server::start(&far, ipv4(2)), address(ipv4(2)));
+    client.runtime.block_on(WHO.call(&client.node, &to, &())).unwrap();
+    far.set_firewall(&["meta l4proto udp reject"]);
+    NOTE.tell(&client.node, &to, &()).unwrap();
+    sleep(300 * MILLISECOND);
+    NOTE.tell(&client.node, &to, &()).unwrap();
+    let (node, begin) = (client.node.clone(), Instant::now());
+    let shutdown = client.runtime.spawn(async move { node.shutdown(8000 * MILLISECOND).await });
+    sleep(200 * MILLISECOND);
+    far.set_firewall(&[]);
+    let report = client.runtime.block_on(shutdown).unwrap();
+    assert_eq!(server.notes.load(Relaxed), 2, "{report:?} after {:?}", begin.elapsed());
+    assert!(begin.elapsed() < 4000 * MILLISECOND);
+}
+
+#[test]
+fn channel_reaches_a_restarting_server_that_a_tell_has_dialled_first() {
+    let Some(lan) = Lan::or_skip() else { return };
+    let config = crate::node::config(ipv4(1)).dial_timeout(3000 * MILLISECOND);
+    let (client, far) = (Server::with_config(&lan.host(1), ipv4(1), config), lan.host(2));
+    let first = Server::start(&far, ipv4(2));
+    assert_eq!(client.runtime.block_on(CHANNEL(client.node.clone())), None);
+    // The grace of the first dial passes.
+    sleep(3200 * MILLISECOND);
+    first.runtime.block_on(first.node.shutdown(kit::LIMIT));
+    NOTE.tell(&client.node, &address(ipv4(2)), &()).unwrap();
+    sleep(400 * MILLISECOND);
+    let rpc = client.runtime.spawn(CHANNEL(client.node.clone()));
+    sleep(300 * MILLISECOND);
+    let _second = Server::start(&far, ipv4(2));
+    assert_eq!(client.runtime.block_on(rpc).unwrap(), None);
+}

@@ -194,3 +194,48 @@ fn replicas_that_advertise_one_name_are_named_as_the_cause() {
         assert!(error.to_string().contains("`advertise_host` of its own"), "{error}");
     }
 }
+
+#[test]
+fn rpcs_that_were_never_sent_to_a_crashed_pod_go_to_its_successor() {
+    let Some(mut service) = Service::start() else { return };
+    let (pod, _host) = service.serving.take().unwrap();
+    drop(pod);
+    let timed = |n: u32| {
+        let channel = service.channel.clone();
+        service.runtime.spawn(async move {
+            tokio::time::sleep(n * INTERVAL / 5).await;
+            let begin = Instant::now();
+            rpc(channel).await.err().map(|error| (n * 10, begin.elapsed(), error.to_string()))
+        })
+    };
+    let results = service.runtime.block_on(join_all((0..100).map(timed)));
+    let failed = Vec::from_iter(results.into_iter().flatten().flatten());
+    // After 0.1 s the port is known to be closed, and RPCs are held.
+    assert!(failed.iter().all(|(at_ms, ..)| *at_ms < 170), "{failed:#?}");
+}
+
+#[test]
+fn dropped_client_frees_its_port() {
+    let Some(lan) = Lan::or_skip() else { return };
+    let (host, pod) = (lan.host(1), Server::start(&lan.host(2), ipv4(2)));
+    let Server { runtime, node, .. } = Server::start(&host, ipv4(1));
+    set_endpoints(&host, &[pod.ip], 1, "");
+    runtime.block_on(node.connect(&service_name())).unwrap();
+    drop(node);
+    sleep(2 * SECOND);
+    host.enter(|| std::net::UdpSocket::bind((ipv4(1), PORT)).map(drop)).unwrap();
+}
+
+#[test]
+fn redial_tries_the_listening_port_after_a_spare_one_has_found_the_node() {
+    let Some(lan) = Lan::or_skip() else { return };
+    let (host, pod) = (lan.host(1), Server::start(&lan.host(2), ipv4(2)));
+    let client = Server::start(&host, ipv4(1));
+    set_endpoints(&host, &[pod.ip], 1, &format!("udp sport {PORT} drop"));
+    let to = client.runtime.block_on(client.node.connect(&service_name())).unwrap();
+    set_endpoints(&host, &[pod.ip], 2, &format!("udp sport != {PORT} drop"));
+    client.node.peer(&to).unwrap().disconnect();
+    sleep(SECOND / 2);
+    let who = client.runtime.block_on(WHO.call(&client.node, &to, &()).within(8 * SECOND));
+    assert_eq!(who, Ok(pod.ip));
+}
