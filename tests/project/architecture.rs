@@ -106,6 +106,7 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
         "backend/quic/timestamps.rs",
         "adapters/openraft/entries.rs",
         "messaging/rpc/stream/opening.rs",
+        "messaging/rpc/stream/owner.rs",
         "messaging/rpc/call/",
         "peer/deadlock.rs",
         "connection/driver",
