@@ -213,6 +213,7 @@ impl Peer {
     /// * The peer's QUIC stack has stopped acknowledging packets. On a LAN the node detects that within a second if traffic is
     ///   in flight, and after the next keep-alive on an idle connection. Detection takes longer with a longer RTT. A backlog, a
     ///   blocked handler or a stall of this node does not make a peer unreachable.
+    /// * The peer's host says that the port of the connection is closed.
     /// * A dial has failed, the peer has shut down, or it was quarantined, and there has been no connection since.
     ///
     /// Tells to an unreachable peer are still queued, and calls still wait for it unless they

@@ -96,6 +96,11 @@ impl Status {
         !is_watched && !is_quarantined && has_passed(self.outdated_at)
     }
 
+    /// A spare port serves one dial. Later ones may need the listening port or TCP.
+    pub(crate) fn release_spare_port(&mut self) {
+        self.through.iter_mut().for_each(|flow| flow.from = None);
+    }
+
     /// Whether there is a connection whose port is closed.
     pub(crate) fn is_link_rejected(&self) -> bool {
         self.link.is_some() && self.unreachable == Some(AssociationError::PortClosed)

@@ -23,8 +23,8 @@ impl ClusterTransport {
     /// does not verify the name that you pass, so any member that gets the packets can respond.
     ///
     /// While that node is connected, this method returns at once. Otherwise it asks again, so call it before each request to
-    /// follow a server that another one replaces. It also asks again while that node is draining or unreachable, and returns that node
-    /// until another one has responded.
+    /// follow a server that another one replaces. It also asks again when that node is draining or unreachable, and returns it for as long
+    /// as no other one responds. The first call after a draining node's refusal waits for that answer.
     ///
     /// # Errors
     /// [`ConnectError`] as soon as one attempt has failed. A port that was closed less than a second ago still counts as closed if no

@@ -302,6 +302,8 @@ impl<R, E> MethodCall<R, E> {
     ///
     /// A call that fails after its request was sent may have been handled, so check [`MethodError::is_unhandled`] before you
     /// retry.
+    ///
+    /// A closed port counts only after as long as a silence does: 1 s without a connection, and 0.5 s with one.
     pub fn fail_fast(self) -> Self {
         Self { call: self.call.map(Call::fail_fast), ..self }
     }

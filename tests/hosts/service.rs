@@ -8,9 +8,10 @@ use cluster_quic::{ClusterSecret, ClusterTransport, PeerState};
 use futures_util::future::join_all;
 use interop::{Message, TestClient};
 use kit::hosts::{Host, Lan, ipv4};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Runtime;
 
-use crate::node::{PORT, config, identity};
+use crate::node::{EchoNode, PORT, config, identity};
 use crate::server::{Server, WHO};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -197,21 +198,67 @@ fn replicas_that_advertise_one_name_are_named_as_the_cause() {
 
 #[test]
 fn rpcs_that_were_never_sent_to_a_crashed_pod_go_to_its_successor() {
-    let Some(mut service) = Service::start() else { return };
-    let (pod, _host) = service.serving.take().unwrap();
+    let Some(lan) = Lan::or_skip() else { return };
+    let (host, far, other) = (lan.host(1), lan.host(2), Server::start(&lan.host(3), ipv4(3)));
+    let (client, pod) = (Server::start(&host, ipv4(1)), Server::start(&far, ipv4(2)));
+    set_endpoints(&host, &[pod.ip], 1, "");
+    let channel = Endpoint::new(service_name()).unwrap().node(&client.node).connect_lazy();
+    client.runtime.block_on(rpc(channel.clone())).unwrap();
+    let peer = client.node.peer(pod.node.address()).unwrap();
     drop(pod);
-    let timed = |n: u32| {
-        let channel = service.channel.clone();
-        service.runtime.spawn(async move {
-            tokio::time::sleep(n * INTERVAL / 5).await;
-            let begin = Instant::now();
-            rpc(channel).await.err().map(|error| (n * 10, begin.elapsed(), error.to_string()))
+    let _in_flight = client.runtime.spawn(rpc(channel.clone()));
+    client.runtime.block_on(kit::until("the closed port", || !peer.is_reachable()));
+    let held = client.runtime.spawn(rpc(channel));
+    sleep(SECOND / 5);
+    set_endpoints(&host, &[other.ip], 2, "");
+    client.runtime.block_on(held).unwrap().unwrap();
+}
+
+#[test]
+fn lone_draining_pod_gets_few_handshakes() {
+    let Some(lan) = Lan::or_skip() else { return };
+    let (host, pod) = (lan.host(1), Server::start(&lan.host(2), ipv4(2)));
+    let client = Server::start(&host, ipv4(1));
+    // A long header begins with a set bit.
+    set_endpoints(&host, &[pod.ip], 1, "meta l4proto udp @th,64,1 1 counter");
+    let endpoint = Endpoint::new(service_name()).unwrap().node(&client.node);
+    let (channel, node) = (endpoint.connect_lazy(), pod.node.clone());
+    let endless = Message { sleep_ms: 60_000, ..Message::new(0, &[1]) };
+    let _stream =
+        client.runtime.block_on(TestClient::new(channel.clone()).download(endless)).unwrap();
+    pod.runtime.spawn(async move { node.shutdown(15 * SECOND).await });
+    let begin = Instant::now();
+    while begin.elapsed() < 2 * SECOND {
+        let _ = client.runtime.block_on(rpc(channel.clone()));
+    }
+    let rules = host.run("nft list ruleset");
+    let packets = rules.split("packets ").nth(1).unwrap().split(' ').next().unwrap();
+    assert!(packets.parse::<u32>().unwrap() < 200, "{packets} packets of handshakes");
+}
+
+#[test]
+fn client_of_byte_streams_leaves_a_draining_pod() {
+    let Some(lan) = Lan::or_skip() else { return };
+    let [old, new] = [2, 3].map(|n| EchoNode::start(&lan.host(n), ipv4(n)));
+    let host = lan.host(1);
+    let client = Server::start(&host, ipv4(1));
+    let open = || {
+        client.runtime.block_on(async {
+            let to = client.node.connect(&service_name()).await.unwrap();
+            let mut stream = client.node.peer(&to).unwrap().open_stream("echo").await.ok()?;
+            stream.write_u8(7).await.ok()?;
+            stream.read_u8().await.ok().map(|_| (to, stream))
         })
     };
-    let results = service.runtime.block_on(join_all((0..100).map(timed)));
-    let failed = Vec::from_iter(results.into_iter().flatten().flatten());
-    // After 0.1 s the port is known to be closed, and RPCs are held.
-    assert!(failed.iter().all(|(at_ms, ..)| *at_ms < 170), "{failed:#?}");
+    set_endpoints(&host, &[old.ip], 1, "");
+    let (_open, node) = (open().unwrap(), old.transport.clone());
+    set_endpoints(&host, &[new.ip], 1, "");
+    old.runtime.spawn(async move { node.shutdown(15 * SECOND).await });
+    let has_moved = |_| {
+        sleep(INTERVAL);
+        open().is_some_and(|(to, _)| to == *new.transport.address())
+    };
+    assert!((0..20).any(has_moved));
 }
 
 #[test]

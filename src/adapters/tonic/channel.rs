@@ -64,7 +64,8 @@ enum Target {
 impl Channel {
     /// A channel to the node at `to`, which may be `node` itself. It connects with the first RPC, and again whenever it has to.
     ///
-    /// While there is no connection and dials fail, RPCs fail with `Unavailable`. A connection that is only silent makes them wait.
+    /// While there is no connection and dials fail, RPCs fail with `Unavailable`. A connection that is only silent makes them wait, and so
+    /// does a closed port for the first `dial_timeout`.
     pub fn new(node: impl Into<WeakTransport>, to: &Address) -> Self {
         Self(Arc::new(Destination::Known(Target::Node(node.into(), to.clone()))))
     }
@@ -238,19 +239,18 @@ impl Rpc {
     ) -> Result<Response<Body>, Status> {
         let by = endpoint.deadline().into_iter().fold(self.began + self.limit, Instant::min);
         let reached = until(Some(by), pin!(endpoint.reach())).await;
-        let (node, to) =
-            reached.ok_or_else(|| status_for(CallError::Expired))?.map_err(|error| {
-                caused_by(
-                    Status::unavailable(format!("{}: {error} ({})", self.path, endpoint.authority)),
-                    error,
-                )
-            })?;
-        let target = Target::Node(node, to);
-        let response = until(
-            endpoint.timeout.map(after),
-            pin!(target.rpc(self, headers, body, Some(endpoint))),
-        )
-        .await;
+        let unavailable = |error| {
+            let text = format!("{}: {error} ({})", self.path, endpoint.authority);
+            caused_by(Status::unavailable(text), error)
+        };
+        let expired = || status_for(CallError::Expired);
+        let (node, to) = reached.ok_or_else(expired)?.map_err(unavailable)?;
+        let rpc = async {
+            let to = until(Some(by), pin!(endpoint.outwait_rejection(&node, to))).await;
+            let target = Target::Node(node, to.ok_or_else(expired)?.map_err(unavailable)?);
+            target.rpc(self, headers, body, Some(endpoint)).await
+        };
+        let response = until(endpoint.timeout.map(after), pin!(rpc)).await;
         response.ok_or_else(|| Status::from_error(TimeoutExpired(()).into()))?
     }
 

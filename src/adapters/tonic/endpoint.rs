@@ -178,6 +178,26 @@ impl Endpoint {
         ))
     }
 
+    /// Waits while the port of `server` is closed although it is connected, and returns the server for an RPC after that.
+    pub(super) async fn outwait_rejection(
+        &self,
+        node: &WeakTransport,
+        mut server: Address,
+    ) -> Result<Address, ConnectError> {
+        while let Ok(peer) = node.peer_or_self(&server) {
+            let changed = peer.0.changed.notified();
+            if !peer.0.status().is_link_rejected() {
+                break;
+            }
+            // Boxed, to keep the future of every RPC small.
+            if Box::pin(self.reach()).await?.1 == server {
+                changed.await;
+            }
+            server = Box::pin(self.reach()).await?.1;
+        }
+        Ok(server)
+    }
+
     /// In process, a node is found only in the right system.
     fn alias_for(&self, node: &ClusterTransport) -> Result<Address, PeerError> {
         Ok(Address::new(node.address().system(), self.alias.host(), self.alias.port())?)

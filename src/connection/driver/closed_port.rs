@@ -16,10 +16,12 @@ use crate::peer::status::Grace;
 const SILENT_AFTER: Duration = Duration::from_millis(500);
 
 impl<B: Backend> Driver<B> {
-    /// A dial begins. It has a grace of its own only if nothing recent says that the peer is unreachable.
+    /// A dial begins. It has a grace of its own unless the peer was found unreachable lately. One that has just left may be restarting.
     pub(super) fn renew_grace(&mut self) {
         let status = self.peer.status();
-        if self.active.is_none() && (status.unreachable.is_none() || status.is_outdated()) {
+        let may_be_there =
+            status.unreachable.is_none() || status.is_outdated() || status.has_just_left;
+        if self.active.is_none() && may_be_there {
             self.reachability.grace = Some(self.grace(Instant::now(), self.handshake_limit()));
         }
     }

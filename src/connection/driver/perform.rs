@@ -125,6 +125,7 @@ impl<B: Backend> Driver<B> {
         status.last_error = None;
         (status.unreachable, status.eviction, self.evicted) = (None, None, None);
         (status.grace, status.is_draining) = (None, false);
+        status.release_spare_port();
         status.identity = handle.identity();
         status.last_found = handle.info().remote.map(|remote| match link {
             LinkId::Dialled(_) => remote,
@@ -322,6 +323,7 @@ impl<B: Backend> Driver<B> {
         if self.active.is_none() {
             let mut status = self.peer.status();
             (status.has_just_left, status.is_found) = (false, false);
+            status.release_spare_port();
             drop(status);
             // Like a datagram, a membership packet gets one attempt. Its protocol decides when to try again.
             if self.peer.has_adapter.load(Ordering::Relaxed) {

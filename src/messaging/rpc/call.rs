@@ -120,6 +120,8 @@ impl<A> Call<A> {
     /// If there is no connection yet, the call waits 1 s for the handshake, or 3 s if [`tcp`](crate::ConfigBuilder::tcp) is
     /// enabled. After each such failure the node keeps dialling the peer for [`retention`](crate::ConfigBuilder::retention), so
     /// later calls succeed once the peer is back.
+    ///
+    /// A closed port counts only after as long as a silence does: 1 s without a connection, and 0.5 s with one.
     pub fn fail_fast(mut self) -> Self {
         self.options.fail_fast = FailFast::Always;
         self

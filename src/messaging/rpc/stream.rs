@@ -218,7 +218,7 @@ impl Peer {
                 let _ = write_all(&mut *raw.send, first.freeze()).await;
                 raw.monitor.charge_unread();
                 let owner = Owner::new(&raw, (charge, limits.unfinished.subscribe()));
-                let ties = owner.spawn(&peer.node.runtime, (permit, of_link));
+                let ties = owner.spawn(&self.0, (permit, of_link));
                 return Ok((raw, ties));
             }
         };

@@ -37,6 +37,8 @@ pub(super) struct Lookup {
     seems_closed: AtomicBool,
     /// The node of the previous lookup. It serves if this one fails, as long as it is connected.
     predecessor: Option<Address>,
+    /// Whether the previous lookup has failed. Requests then do not wait for this one while they have a predecessor.
+    is_retry: bool,
     /// The node that has responded since the first one became unreachable.
     successor: Mutex<Option<Address>>,
     /// Whether a task looks after it.
@@ -45,7 +47,7 @@ pub(super) struct Lookup {
 
 #[derive(PartialEq, Eq)]
 pub(super) enum Standing {
-    /// It runs, or its node is connected and takes requests.
+    /// It runs, its node takes requests, or it has just found no successor for a draining node.
     Holds,
     /// The next lookup can still learn from it.
     Outdated,
@@ -66,6 +68,7 @@ impl Lookup {
             ended: SetOnce::new(),
             seems_closed: last.is_some_and(Self::was_just_rejected).into(),
             predecessor: last.and_then(|last| last.node().or_else(|| last.predecessor.clone())),
+            is_retry: last.is_some_and(|last| last.node().is_none()),
             successor: Mutex::new(None),
             has_task: AtomicBool::new(true),
         });
@@ -85,13 +88,18 @@ impl Lookup {
     }
 
     pub(super) async fn result(&self) -> Result<Address, ConnectError> {
+        if self.is_retry
+            && !self.ended.initialized()
+            && let Some(predecessor) = self.connected_predecessor()
+        {
+            return Ok(predecessor);
+        }
         let found = tokio::select! {
             biased;
             (found, _) = self.ended.wait() => self.successor.lock().clone().map_or_else(|| found.clone(), Ok),
             () = self.still_closed() => Err(AssociationError::PortClosed.into()),
         };
-        let is_connected = |node: &Address| self.status_of(node, |status| status.link.is_some());
-        found.or_else(|error| self.predecessor.clone().filter(is_connected).ok_or(error))
+        found.or_else(|error| self.connected_predecessor().ok_or(error))
     }
 
     pub(super) fn standing(&self) -> Standing {
@@ -99,7 +107,10 @@ impl Lookup {
         let successor = self.successor.lock();
         let node = successor.as_ref().or(found.as_ref().ok());
         let has = |test: fn(&Status) -> bool| node.is_some_and(|node| self.status_of(node, test));
-        if node == Some(&self.registry.node.address) || has(takes_requests) {
+        let is_pausing = || {
+            found.is_err() && at.elapsed() < SEARCH_PAUSE && self.connected_predecessor().is_some()
+        };
+        if node == Some(&self.registry.node.address) || has(takes_requests) || is_pausing() {
             Standing::Holds
         } else if at.elapsed() < REMEMBERED || has(|_| true) {
             Standing::Outdated
@@ -122,6 +133,10 @@ impl Lookup {
     /// The node that requests go to, once the lookup has succeeded.
     fn node(&self) -> Option<Address> {
         self.successor.lock().clone().or_else(|| self.ended.get()?.0.clone().ok())
+    }
+
+    fn connected_predecessor(&self) -> Option<Address> {
+        self.predecessor.clone().filter(|node| self.status_of(node, |status| status.link.is_some()))
     }
 
     fn status_of(&self, node: &Address, test: fn(&Status) -> bool) -> bool {
@@ -201,7 +216,11 @@ impl Lookup {
                 tokio::select! {
                     biased;
                     () = wait_for(&peer, |status| !is_in_doubt(status)) => {}
-                    other = self.search(&discovery, &peer) => *self.successor.lock() = Some(other),
+                    other = self.search(&discovery, &peer) => {
+                        *self.successor.lock() = Some(other);
+                        // Requests that are held for it may go to the other one.
+                        peer.changed.notify_waiters();
+                    }
                 }
             }
         };

@@ -78,7 +78,7 @@ impl<'a, T> GroupCall<'a, T> {
         Self { within: Some(limit), ..self }
     }
 
-    /// Never waits for an unreachable member, even if it has the request already.
+    /// Does not wait for an unreachable member, even if it has the request already. Only one whose port has just closed gets up to 1 s.
     pub fn fail_fast(self) -> Self {
         Self { fail_fast: FailFast::Always, ..self }
     }

@@ -6,12 +6,14 @@
 use std::sync::Arc;
 
 use futures_util::{FutureExt, future};
-use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::Ties;
-use crate::backend::{Ends, StreamMonitor};
+use crate::backend::{BidiError, Ends, StreamMonitor};
+use crate::error::CallError;
+use crate::peer::PeerCore;
 use crate::peer::caller_link::RawStream;
+use crate::wire::bidi::SHUTTING_DOWN;
 
 pub(super) struct Owner {
     monitor: Arc<dyn StreamMonitor>,
@@ -30,12 +32,17 @@ impl Owner {
 
     /// For a stream that this node has opened. It also holds its `permits` while its writer waits for the verdict, or streams
     /// would pile up at a busy peer.
-    pub(super) fn spawn(self, runtime: &Handle, permits: impl Send + 'static) -> Ties {
+    pub(super) fn spawn(self, peer: &Arc<PeerCore>, permits: impl Send + 'static) -> Ties {
         let verdict = Arc::clone(&self.monitor).verdict().shared();
         let (writer, writer_gone) = oneshot::channel();
         let ties = Ties { reader: None, writer: Some(writer), verdict: Some(verdict.clone()) };
-        runtime.spawn(async move {
-            self.run().await;
+        let opened_to = Arc::downgrade(peer);
+        peer.node.runtime.spawn(async move {
+            if self.run().await.receiving == Err(BidiError::Reset(SHUTTING_DOWN))
+                && let Some(peer) = opened_to.upgrade()
+            {
+                peer.note_failed_request(&CallError::ShuttingDown);
+            }
             future::select(writer_gone, verdict).await;
             drop(permits);
         });
