@@ -45,6 +45,8 @@ pub(crate) struct Kept {
 
 /// What an unread item or end may be charged beyond its payload, for its frame and its buffer.
 const ITEM_OVERHEAD_BYTES: usize = KIB;
+/// Unread items keep their whole buffer, which may also have held so many bytes of items that were read.
+const READ_BUFFER_BYTES: usize = 16 * KIB;
 
 impl Kept {
     /// An upper bound of what the kept receivers may be charged.
@@ -93,7 +95,8 @@ impl Keeper {
     /// Reads from the other side, which sends up to so many `incoming` items.
     pub(super) async fn read(&self, side: Side, receiver: Receiver, incoming: Items) -> Outcome {
         let receiver = Arc::new(AsyncMutex::new(receiver));
-        let overhead = (incoming.count + 1) * ITEM_OVERHEAD_BYTES;
+        let overhead =
+            (incoming.count + 1) * ITEM_OVERHEAD_BYTES + incoming.bytes().min(READ_BUFFER_BYTES);
         let unread = Arc::new(AtomicUsize::new(incoming.bytes() + overhead));
         if side.receiver == ReceiverFate::Kept {
             self.keep(Arc::clone(&receiver));
