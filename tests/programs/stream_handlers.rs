@@ -64,7 +64,11 @@ async fn uploads_without_a_response_wait_for_max_streams() {
 async fn a_shutdown_waits_for_the_worker_to_which_uploads_were_passed_on() {
     let (_client, server, peer) = pair(|config| config);
     let (queue, mut jobs) = mpsc::unbounded_channel::<ByteStream>();
-    server.on_stream("job", move |stream| ready(queue.send(stream).unwrap())).unwrap();
+    server
+        .on_stream("job", move |stream| {
+            ready(queue.send(stream).map_err(|_| "the worker has ended"))
+        })
+        .unwrap();
     let stored = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&stored);
     tokio::spawn(async move {

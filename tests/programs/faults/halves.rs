@@ -25,7 +25,7 @@ pub(super) struct Item(#[serde(with = "cluster_quic::shared_bytes")] pub(super) 
 pub(super) enum Sender {
     /// The stream has no items in this direction.
     Absent,
-    Duplex(ItemSender<Item>),
+    Duplex(Box<ItemSender<Item>>),
     Upload(Box<Uploading<Item, ()>>),
     Bytes(StreamWriter),
     /// Feeds and gRPC take a `Stream`, which reads from this channel.

@@ -63,7 +63,7 @@ impl Scripted {
             }
             Kind::Duplex => {
                 let (sender, items) = open(DUPLEX.open(node, to, &id), within).await?;
-                (Sender::Duplex(sender), Receiver::of_items(items))
+                (Sender::Duplex(Box::new(sender)), Receiver::of_items(items))
             }
             Kind::ByteStream => {
                 let peer = node.peer(to).map_err(text)?;
@@ -112,7 +112,7 @@ impl Scripted {
             .unwrap();
         DUPLEX
             .serve_with(node, self.clone(), async |this, _, id, items, sender| {
-                this.handle(id, Sender::Duplex(sender), Receiver::of_items(items)).await
+                this.handle(id, Sender::Duplex(Box::new(sender)), Receiver::of_items(items)).await
             })
             .unwrap();
         for id in 0..self.scripts.len() {
