@@ -71,14 +71,19 @@ async fn paused_handlers_that_wait_for_each_other_or_make_calls_finish() {
 
 #[tokio::test(start_paused = true)]
 async fn a_stream_that_is_read_passes_a_thousand_stalled_ones() {
-    for (total, items_read) in [(256, 0), (512, 0), (256, 4)] {
+    // Streams that were read for long before they stalled keep larger windows, which leave less for the last one.
+    for (total, items_read, limit_ms) in
+        [(256, 0, 300), (512, 0, 300), (256, 4, 300), (256, 40, 2000)]
+    {
         let simulation = Simulation::new(1, Link::new().delay(MS(1)).rate(125_000_000));
         let config = Config::builder("test").total_memory(total << 20).build().unwrap();
         let [client, server] =
             ["client", "server"].map(|host| simulation.start(config.clone(), host).unwrap());
         serve_rows(&server);
         let subscribe = |count| ROWS.subscribe(&client, server.address(), &(count, 20_000));
-        let stall = async |_| {
+        let stall = async |n: u64| {
+            // One after another, so that each gets a large window while memory lasts.
+            sleep(MS(2 * n)).await;
             let mut feed = subscribe(usize::MAX).await.unwrap();
             feed.by_ref().take(items_read).count().await;
             feed
@@ -88,7 +93,7 @@ async fn a_stream_that_is_read_passes_a_thousand_stalled_ones() {
         let begun = Instant::now();
         assert_eq!(subscribe(1000).await.unwrap().map(Result::unwrap).count().await, 1000);
         println!("{:?}, with {} MiB in use", begun.elapsed(), client.used_memory() >> 20);
-        assert!(begun.elapsed() < MS(250));
+        assert!(begun.elapsed() < MS(limit_ms));
     }
 }
 

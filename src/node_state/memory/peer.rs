@@ -106,9 +106,12 @@ impl PeerMemory {
         self.account.is_under_pressure() && !self.streams.has_room(self.streams.held() / 8)
     }
 
-    /// Whether the unread items of the streams with this peer are within their share.
+    /// Whether the unread items of the streams with this peer are within their share. That is more than other holders get, because
+    /// the windows of the same stalled streams fill the account too, and a refusal would also hit a stream that is going to be read.
     pub(crate) fn may_open_stream(&self) -> bool {
-        self.unread.held() == 0 || self.unread.has_room(0)
+        let (held, total) = (self.unread.held(), self.account.total);
+        let is_ample = held <= total / 2 && !self.account.is_nearly_full();
+        held == 0 || is_ample || self.unread.has_room(0)
     }
 
     /// Waits until it [may](Self::may_open_stream), and returns the memory for a stream that this node opens.
