@@ -187,14 +187,16 @@ async fn a_flood_of_byte_streams_is_shed() {
     node.transport.on_stream("stall", stall).unwrap();
     let (clients, mut admitted) = (clients(&world, &node, 10).await, Vec::new());
     let _ballast = fill_memory(&node);
-    for n in 0..400 {
+    // Each client may have about 180 streams beyond its share.
+    for n in 0..2500 {
         let mut stream = clients[n % 10].1.open_stream("stall").await.unwrap();
         match stream.shutdown().await {
             Ok(()) => admitted.push(stream),
             Err(error) => assert!(error.to_string().contains("too many"), "{error}"),
         }
     }
-    assert!((1..350).contains(&admitted.len()), "{}", admitted.len());
+    assert!((1..2200).contains(&admitted.len()), "{}", admitted.len());
+    assert!(node.transport.used_memory() < node.transport.total_memory() / 100 * 91);
 }
 
 #[tokio::test(start_paused = true)]
