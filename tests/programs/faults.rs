@@ -25,9 +25,8 @@ use crate::library::Library;
 use crate::program::{NodeId, Program};
 use crate::{SECOND, generate};
 
-/// Long enough for every deadline of a phase to pass, and for a dead connection to time out. A node waits up to two minutes for
-/// the application to read a complete upload that a handler has passed on.
-const SETTLING_TIME: Duration = Duration::from_secs(180);
+/// Long enough for every deadline of a phase to pass, and for a dead connection to time out.
+const SETTLING_TIME: Duration = Duration::from_secs(120);
 const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(30);
 /// A shutdown with nothing in flight needs only a few RTTs.
 const QUICK_SHUTDOWN: Duration = Duration::from_secs(1);
