@@ -52,7 +52,7 @@ pub(crate) trait Backend: Send + Sync + 'static {
         std::future::ready(Ok(vec![seed.clone()]))
     }
 
-    /// A recently opened port other than the `used` ones, so that a load balancer chooses anew. `None` if the node can have none.
+    /// A recently opened port other than the `used` ones, so that a load balancer sees a new flow. `None` if the node can have none.
     fn spare_port(&self, _used: &[LocalPort]) -> Option<LocalPort> {
         None
     }

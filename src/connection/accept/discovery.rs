@@ -48,7 +48,7 @@ pub(crate) trait Discovery: Send + Sync {
 
     /// Like [`identify`](Self::identify), but also from spare ports. A load balancer keeps leading the listening port to the node
     /// that it has once chosen, even if that is draining or dead.
-    fn identify_anew(self: Arc<Self>, name: Address) -> Pending<Found>;
+    fn identify_again(self: Arc<Self>, name: Address) -> Pending<Found>;
 }
 
 pub(crate) type Pending<T> = BoxFuture<'static, Result<T, AssociationError>>;
@@ -62,7 +62,7 @@ impl<B: Backend> Discovery for Hub<B> {
         Box::pin(async move { identify_from(&self, &record, None).await })
     }
 
-    fn identify_anew(self: Arc<Self>, name: Address) -> Pending<Found> {
+    fn identify_again(self: Arc<Self>, name: Address) -> Pending<Found> {
         Box::pin(async move { identify_from_several_ports(&self, &name).await })
     }
 }

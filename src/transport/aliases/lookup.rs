@@ -167,7 +167,7 @@ impl Lookup {
     ) -> Result<Address, ConnectError> {
         let alias = self.alias.clone();
         let found =
-            if is_repeated { discovery.identify_anew(alias) } else { discovery.identify(alias) };
+            if is_repeated { discovery.identify_again(alias) } else { discovery.identify(alias) };
         let found = found.await?;
         self.seems_closed.store(false, Relaxed);
         self.connect(found).await
@@ -234,7 +234,7 @@ impl Lookup {
     /// Waits until a node other than `present` has responded and is connected.
     async fn search(&self, discovery: &Arc<dyn Discovery>, present: &PeerCore) -> Address {
         loop {
-            match Arc::clone(discovery).identify_anew(self.alias.clone()).await {
+            match Arc::clone(discovery).identify_again(self.alias.clone()).await {
                 // It is alive, so its driver repairs or replaces the connection.
                 Ok(found) if found.address == present.address => {
                     if found.incarnation != present.status().incarnation {
