@@ -171,6 +171,11 @@ pub(crate) struct SerdeTurn(usize);
 
 impl SerdeTurn {
     #[inline]
+    pub(crate) fn is_over(&self) -> bool {
+        self.0 >= SERDE_TURN
+    }
+
+    #[inline]
     pub(crate) fn add(&mut self, bytes: usize) {
         self.0 += bytes;
     }

@@ -57,8 +57,11 @@ pub(crate) const OWN_STREAMS: u16 = 12;
 /// The extension of nodes that keep each death watch of an atomr actor, and respond to it reliably. So watchers need not repeat it.
 const KEEPS_WATCHES: u16 = 13;
 
+/// The extension of nodes that respond to a feed's [`Paused`](super::items::Kind::Paused) frame.
+const DEMAND: u16 = 14;
+
 /// The extensions that say nothing, and are listed only beside a flow stream.
-pub(crate) const LATER_EXTENSIONS: [u16; 10] = [
+pub(crate) const LATER_EXTENSIONS: [u16; 11] = [
     PROBES,
     TOPICS,
     PACKED,
@@ -69,6 +72,7 @@ pub(crate) const LATER_EXTENSIONS: [u16; 10] = [
     EARLY_REFUSALS,
     CREDIT,
     KEEPS_WATCHES,
+    DEMAND,
 ];
 
 /// Which of these extensions a peer has.
@@ -88,6 +92,7 @@ pub(crate) struct Extensions {
     pub(crate) own_streams: bool,
     #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
     pub(crate) keeps_watches: bool,
+    pub(crate) demand: bool,
 }
 
 impl Extensions {
@@ -107,6 +112,7 @@ impl Extensions {
             credit: has(CREDIT),
             own_streams: has(OWN_STREAMS),
             keeps_watches: has(KEEPS_WATCHES),
+            demand: has(DEMAND),
         }
     }
 

@@ -45,6 +45,10 @@ pub(crate) enum Kind {
     /// This and the next only for a peer that reads [`Codes::Numbers`].
     ShuttingDown = 12,
     DeadlinePassed = 13,
+    /// The server is short of memory, and waits for a [`Demand`](Self::Demand). Only for a peer with the extension.
+    Paused = 14,
+    /// The subscriber's application has read up to a [`Paused`](Self::Paused) frame, and waits for the next one.
+    Demand = 15,
 }
 
 /// Why a subscription or typed stream has ended early, unless that is the application's own error.
@@ -146,7 +150,7 @@ impl Header {
     #[inline]
     fn decode(bytes: &[u8]) -> Option<Self> {
         use Kind::*;
-        const KINDS: [Kind; 14] = [
+        const KINDS: [Kind; 16] = [
             Subscribe,
             Credit,
             Cancel,
@@ -161,6 +165,8 @@ impl Header {
             Refused,
             ShuttingDown,
             DeadlinePassed,
+            Paused,
+            Demand,
         ];
         let mut header = &bytes.first_chunk::<HEADER>()?[..];
         let kind = *KINDS.get(usize::from(header.get_u8()))?;

@@ -44,6 +44,7 @@ macro_rules! in_child {
 in_child! {
     a_burst_of_large_responses_stays_within_the_total: burst_of_one_client,
     the_bursts_of_many_clients_stay_within_the_total: bursts_of_many_clients,
+    a_burst_of_feeds_that_are_all_read_stays_within_the_total: burst_of_feeds,
     idle_grpc_streams_are_counted_and_refused_beyond_their_share: idle_grpc_streams,
     unread_items_are_counted_and_hold_further_subscriptions_back: unread_items,
     twenty_thousand_idle_subscriptions_open: idle_subscriptions,
@@ -137,6 +138,25 @@ async fn burst_of_one_client() {
 #[ignore = "runs in a process of its own"]
 async fn bursts_of_many_clients() {
     assert!(burst(30, 16).await <= TOTAL_BYTES);
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "runs in a process of its own"]
+async fn burst_of_feeds() {
+    let mut star = star(1);
+    star.client().await;
+    let read = async |_| {
+        let items = WATCH.subscribe(&star.last(), star.server.address(), &(2, MIB)).await.unwrap();
+        items
+            .take(2)
+            .fold(0, async |peak, item| {
+                assert_eq!(item.unwrap().len(), MIB);
+                star.server.used_memory().max(peak)
+            })
+            .await
+    };
+    let peak = join_all((0..600).map(read)).await.into_iter().max().unwrap() as usize;
+    assert!(peak <= TOTAL_BYTES, "{} MiB", peak / MIB);
 }
 
 #[tokio::test(start_paused = true)]
@@ -253,13 +273,7 @@ async fn load_that_does_not_fit(seed: u64) {
         star.client().await;
         let (client, to) = (star.last(), star.server.address().clone());
         let kind = kinds[n % kinds.len()];
-        for started in 0..count {
-            // The first items of streams that open together are outside the limit.
-            if matches!(kind, Kind::Subscriptions | Kind::Sessions)
-                && started % (16 * MIB / len) == 0
-            {
-                sleep(MS(5)).await;
-            }
+        for _ in 0..count {
             let (client, to) = (client.clone(), to.clone());
             tasks.spawn(async move {
                 let open: Box<dyn Send> = match kind {

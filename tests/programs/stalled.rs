@@ -4,7 +4,7 @@ use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::tonic::Channel;
 use cluster_quic::{ClusterTransport, Config, Feed, Subscription};
 use futures_util::future::join_all;
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use interop::{Message, Responses, Test, TestClient, TestServer};
 use serde_bytes::ByteBuf;
 use tokio::time::{sleep, timeout};
@@ -60,6 +60,19 @@ async fn any_feed_can_be_read_while_all_others_are_stalled() {
         let read = timeout(60 * SECOND, feeds[n].recv()).await;
         assert!(matches!(read, Ok(Some(Ok(_)))), "feed {n} hangs, and {}", nodes.usage());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_that_was_given_up_holds_no_other_feed_back() {
+    let nodes = Nodes::new();
+    let mut feeds = nodes.rows(600, 3).await;
+    assert!(nodes.server.used_memory() <= nodes.server.total_memory(), "{}", nodes.usage());
+    for feed in &mut feeds[590..599] {
+        assert!(feed.recv().now_or_never().is_none());
+    }
+    sleep(SECOND).await;
+    let read = timeout(60 * SECOND, feeds[599].recv()).await;
+    assert!(matches!(read, Ok(Some(Ok(_)))), "it hangs, and {}", nodes.usage());
 }
 
 #[tokio::test(start_paused = true)]

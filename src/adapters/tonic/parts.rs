@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::{code_in, encode_headers};
-use crate::node_state::memory::Charge;
+use crate::node_state::memory::{Charge, Holder};
 use crate::payload::grpc::{MAX_STREAMED_DATA, Part};
 use crate::wire::MAX_FRAME;
 use crate::wire::frame::CHUNK;
@@ -29,7 +30,9 @@ pub(super) struct Parts {
     body: Option<Body>,
     /// What was taken from the body, and is not sent yet.
     data: VecDeque<Bytes>,
-    /// For `data`, once that may wait for a slow reader.
+    /// The length of the body's longest data. tonic keeps that buffer until the body is dropped.
+    buffer_bytes: u64,
+    /// For that buffer, once the body is a stream.
     memory: Option<Charge>,
     end: Option<Result<HeaderMap, Status>>,
     /// The status of the trailers that were sent, unless that is `Ok`.
@@ -42,6 +45,7 @@ impl Parts {
         let mut parts = Self {
             body: Some(body),
             data: VecDeque::new(),
+            buffer_bytes: 0,
             memory: None,
             end: None,
             failure: None,
@@ -55,10 +59,9 @@ impl Parts {
         parts
     }
 
-    /// Adds the data that waits to `memory`, from now on.
-    pub(super) fn charge(&mut self, mut memory: Charge) {
-        memory.set(self.len() as u64);
-        self.memory = Some(memory);
+    /// Charges the body's buffer to `holder` from now on. At first that leaves out the part that the response is charged with.
+    pub(super) fn charge(&mut self, holder: &Arc<Holder>) {
+        self.memory = Some(holder.charge(self.len() as u64));
     }
 
     fn len(&self) -> usize {
@@ -75,6 +78,7 @@ impl Parts {
         self.end =
             match ready!(Pin::new(body).poll_frame(cx)).map(|frame| frame.map(|f| f.into_data())) {
                 Some(Ok(Ok(data))) => {
+                    self.buffer_bytes = self.buffer_bytes.max(data.len() as u64);
                     self.data.push_back(data);
                     return Poll::Ready(());
                 }
@@ -118,14 +122,11 @@ impl Parts {
     /// The next data. After `None`, there may be an [error](Self::take_error) or a [last part](Self::last).
     pub(super) fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Option<Part>> {
         if self.data.is_empty() {
-            ready!(self.poll_body(cx));
+            let polled = self.poll_body(cx);
+            self.memory.iter_mut().for_each(|memory| memory.set(self.buffer_bytes));
+            ready!(polled);
         }
-        let (len, piece) = (self.len() as u64, self.piece());
-        if let Some(memory) = &mut self.memory {
-            // The pieces of a message share its buffer, which is free only after the last one.
-            memory.set(if self.data.is_empty() { 0 } else { len.max(memory.bytes()) });
-        }
-        Poll::Ready(piece.map(|data| Part { data, ..Part::default() }))
+        Poll::Ready(self.piece().map(|data| Part { data, ..Part::default() }))
     }
 
     /// The next part of a response.

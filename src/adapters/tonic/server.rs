@@ -304,7 +304,7 @@ impl Rpc {
         );
         let first = Part { status: status.map(Into::into), headers, ..rest.first() };
         if !rest.is_whole() {
-            rest.charge(self.from.0.memory.unsent_items.charge(0));
+            rest.charge(&self.from.0.memory.unsent_items);
         }
         Ok(Begun { first, rest, has_failed })
     }

@@ -4,6 +4,7 @@
 //! ended. Without such a frame, a shutdown has interrupted them.
 
 pub(crate) mod batch;
+pub(crate) mod demand;
 pub(crate) mod outlet;
 pub(crate) mod pushed;
 pub(crate) mod server;

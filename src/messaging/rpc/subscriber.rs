@@ -4,11 +4,12 @@ use std::future::pending;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout_at;
 
 use crate::error::CallError;
 use crate::messaging::rpc::compat::client::Clients;
+use crate::messaging::rpc::feed::demand;
 use crate::messaging::rpc::typed_stream::Request;
 use crate::messaging::rpc::typed_stream::frames::FrameReader;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
@@ -44,7 +45,8 @@ pub(crate) async fn subscribe(
             Err(error) => return drop(opened.send(Err(error))),
         };
         let (reading, dropped) = oneshot::channel();
-        reader.open = Some(reading);
+        let pauses = Arc::new(Semaphore::new(0));
+        (reader.open, reader.pauses) = (Some(reading), Some(Arc::clone(&pauses)));
         let (Ok(()), Some(monitor)) = (opened.send(Ok(reader)), &writer.monitor) else { return };
         // The server counts a subscription to its own node, and ends it after its last items.
         let open = node.parent.is_none().then(|| OpenSubscription::new(&node, is_finite));
@@ -58,6 +60,7 @@ pub(crate) async fn subscribe(
             biased;
             _ = dropped => {}
             _ = Arc::clone(monitor).ends() => {}
+            () = demand::respond(&pauses, &writer) => {}
             () = interrupted => open.into_iter().for_each(OpenSubscription::interrupt),
         }
     });

@@ -1,9 +1,10 @@
-//! Pauses running handlers of calls whose responses would otherwise exceed the total.
+//! Pauses running handlers whose responses would otherwise exceed the total.
 //!
 //! A paused handler may hold the application's locks, so this is the last resort. It applies only while the account is overfull, and
 //! only while earlier responses of the method to the same peer are unsent. Those leave without the help of any handler.
 //!
-//! Streams are never paused. Their items leave only when the peer's application reads them, and that may wait for the paused stream.
+//! A feed's item leaves only when the peer's application reads it, and that may wait for the paused feed. So it counts as unsent only
+//! if the subscriber has [demanded](crate::messaging::rpc::feed::demand) it.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -23,11 +24,14 @@ pub(crate) struct Backstop {
     unsent: watch::Sender<()>,
     /// Only the first paused handler waits for memory, so that a release wakes one task.
     paused: Mutex<()>,
+    /// The same for feeds without demand.
+    undemanded: Mutex<()>,
 }
 
 impl Backstop {
     pub(super) fn new(holder: Arc<Holder>) -> Arc<Self> {
-        Arc::new(Self { holder, unsent: watch::Sender::default(), paused: Mutex::new(()) })
+        let (paused, undemanded) = Default::default();
+        Arc::new(Self { holder, unsent: watch::Sender::default(), paused, undemanded })
     }
 
     /// Counts a message as unsent until the result is dropped.
@@ -39,7 +43,14 @@ impl Backstop {
         self.holder.is_overfull() && !self.unsent.is_closed()
     }
 
-    async fn pause(&self) {
+    /// Waits until the holder is not overfull. Cancel-safe.
+    pub(crate) async fn relieved(&self) {
+        let _first = self.undemanded.lock().await;
+        self.holder.relieved().await;
+    }
+
+    /// Waits until it no longer [applies](Self::applies). Cancel-safe.
+    pub(crate) async fn pause(&self) {
         log_decision!(state = self.holder.describe(0), "pausing a handler for lack of memory");
         let _first = self.paused.lock().await;
         tokio::select! {

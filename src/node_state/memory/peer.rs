@@ -32,6 +32,8 @@ pub(crate) struct PeerMemory {
     pub(crate) send_buffers: Arc<Holder>,
     /// The items of typed streams that flow control holds back.
     pub(crate) unsent_items: Arc<Holder>,
+    /// Pauses the feeds that would add to those.
+    pub(crate) feeds: Arc<Backstop>,
     /// The bytes of streams that need no credit and have no reservation, from their arrival until the application has them.
     pub(crate) unread: Arc<Holder>,
     pub(crate) gossip: Arc<Holder>,
@@ -53,12 +55,14 @@ impl PeerMemory {
         let holder = |need, what| {
             Holder::new(account, need, Name { what, peer: Arc::clone(&address), method: None })
         };
+        let unsent_items = holder(Need::ReadAhead, "unsent items to");
         Arc::new(Self {
             connections: holder(Need::Minimum, "the connection to"),
             read_ahead: holder(Need::ReadAhead, "unread data from"),
             windows: holder(Need::Ordinary, "windows of streams from"),
             send_buffers: holder(Need::Ordinary, "data of streams to"),
-            unsent_items: holder(Need::ReadAhead, "unsent items to"),
+            feeds: Backstop::new(Arc::clone(&unsent_items)),
+            unsent_items,
             unread: holder(Need::Urgent, "unread items from"),
             gossip: holder(Need::Urgent, "gossip from"),
             tells: holder(Need::Ordinary, "tells from"),
@@ -139,6 +143,11 @@ impl PeerMemory {
             );
         }
         charge
+    }
+
+    /// Whether an admitted stream's handler may start. In a burst, the items of the streams before it may have filled the total since.
+    pub(crate) fn may_start_stream(&self) -> bool {
+        !self.account.is_nearly_full() || self.may_exceed_share_of_streams()
     }
 
     /// Responses and unsent items can fill the account beyond every share. A peer with few streams has not caused that, so it may

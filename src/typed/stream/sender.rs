@@ -30,7 +30,10 @@ impl Outflow {
     }
 
     pub(super) async fn send(&mut self, frame: Bytes) -> Result<(), CallError> {
-        poll_fn(|cx| self.turn.poll_proceed(cx)).await;
+        if self.turn.is_over() {
+            let _memory = self.writer.charge_unsent(&frame);
+            poll_fn(|cx| self.turn.poll_proceed(cx)).await;
+        }
         self.turn.add(frame.len());
         self.watch.run(self.writer.send_item(frame)).await?
     }

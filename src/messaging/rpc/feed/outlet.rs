@@ -15,6 +15,7 @@ use tokio::task::{coop, yield_now};
 use tokio::time::{Instant, timeout_at};
 
 use super::batch::Batch;
+use super::demand::Demand;
 use crate::error::CallError;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::node_state::{Load, NodeState, OpenSubscription, SMALL_BATCH_BYTES};
@@ -45,6 +46,8 @@ pub(crate) struct Out {
     used: u64,
     /// The cost up to which the subscriber takes items, if it counts them. Others rely on their stream's flow control.
     credit: Option<watch::Receiver<u64>>,
+    /// `None` if the subscriber cannot say which feed it reads.
+    pub(super) demand: Option<Demand>,
     arrays: Arrays,
     /// The length of the last batch. The next one is likely to be the same.
     batch_len: usize,
@@ -56,6 +59,8 @@ pub(crate) struct Out {
     is_slow: bool,
     /// Whether it has spent that time on the CPU.
     computes: bool,
+    /// Whether the next batch had to wait for its turn, if it has one already.
+    turn: Option<bool>,
     /// When the task last let the runtime poll for IO.
     turn_began: Instant,
     outcome: Result<(), Failure>,
@@ -81,12 +86,14 @@ impl Out {
             writer,
             used: 0,
             credit,
+            demand: None,
             arrays,
             batch_len: 0,
             is_pending: false,
             was_idle: true,
             is_slow: false,
             computes: false,
+            turn: None,
             turn_began: Instant::now(),
             outcome: Ok(()),
         })
@@ -211,8 +218,16 @@ impl Out {
     /// until it is polled again. So that item is permitted in any case.
     async fn ready(&mut self) {
         self.credited().await;
-        if !self.is_pending && !self.writer.may_join(self.batch_len) {
+        if self.is_pending {
+            return;
+        }
+        if !self.writer.may_join(self.batch_len) {
             drop(self.writer.vacancy().await);
+        }
+        // An item that is ready waits for its turn in the stream, because its memory is counted only once it is encoded.
+        self.turn = Some(self.node.feed_turns.wait(self.load(), self.batch_len).await);
+        if let Some(demand) = &mut self.demand {
+            demand.permit_item(&self.writer).await;
         }
     }
 
@@ -244,7 +259,9 @@ impl Out {
             let begun = Instant::now();
             let polled = items.as_mut().poll_next(cx);
             polling += begun.elapsed();
-            self.was_idle |= polled.is_pending();
+            if polled.is_pending() {
+                (self.was_idle, self.turn) = (true, None);
+            }
             polled
         })
         .await;
@@ -263,7 +280,11 @@ impl Out {
         limit: u64,
     ) -> bool {
         let load = self.load();
-        let has_waited = self.node.feed_turns.wait(load, self.batch_len).await;
+        let is_demanded = self.demand.as_mut().is_some_and(Demand::on_item);
+        let has_waited = match self.turn.take() {
+            Some(has_waited) => has_waited,
+            None => self.node.feed_turns.wait(load, self.batch_len).await,
+        };
         let max_len = Batch::max_len(&self.writer, self.batch_len);
         let capacity = if max_len > SMALL_BATCH_BYTES { self.batch_len } else { 0 };
         let Some(mut batch) = Batch::new(&self.writer, capacity).await else {
@@ -301,7 +322,7 @@ impl Out {
             let is_late = is_due && resumed.elapsed() > TURN;
             // The next item is likely to be as long as this one.
             let is_full = batch.len() + HEADER + header.len > max_len;
-            if self.used >= limit || is_full || is_late {
+            if self.used >= limit || is_full || is_late || is_demanded {
                 break;
             }
             let mut polled = poll_once(items.as_mut()).await;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 
+use super::demand::Demand;
 use super::outlet::{Handling, Out, is_interrupted};
 use crate::error::CallError;
 use crate::messaging::rpc::stream::handler::Unaccepted;
@@ -17,6 +18,7 @@ use crate::peer::Peer;
 use crate::peer::pipeline::Pipeline;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::table::{Entry, RequestKind, Table};
+use crate::util::sync::Mutex;
 use crate::wire::codec::Fields;
 use crate::wire::control::Codes;
 use crate::wire::items::{Frame, Kind};
@@ -35,11 +37,15 @@ pub(crate) async fn serve(
     feeds: &Table<FeedHandler>,
 ) {
     let from = stream.from.clone().for_handler();
-    let codes = stream.raw.extensions.codes();
+    let extensions = stream.raw.extensions;
     let cancelled = Arc::clone(&stream.raw.monitor).receiving_ended();
     let (mut reader, writer) = frames::split(stream.accept());
     let Some((name, request)) = poll_fn(|cx| reader.poll(cx).map(parse)).await else { return };
-    let handle = |out| {
+    let reader = Arc::new(Mutex::new(reader));
+    let handle = |mut out: Box<Out>| {
+        out.demand = extensions
+            .demand
+            .then(|| Demand::new(Arc::clone(&reader), Arc::clone(&from.0.memory.feeds)));
         let run = |entry: Arc<Entry<FeedHandler>>, from| (entry.handler.handle)(from, request, out);
         let subject = (RequestKind::Feed, &*name);
         Box::pin(pipeline.serve(subject, from, || feeds.get(&name), run, |ended| *ended))
@@ -47,7 +53,7 @@ pub(crate) async fn serve(
     tokio::select! {
         biased;
         () = cancelled => {}
-        () = send_items(writer, codes, handle) => {}
+        () = send_items(writer, extensions.codes(), handle) => {}
     }
 }
 

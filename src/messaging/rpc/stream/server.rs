@@ -29,7 +29,7 @@ use crate::wire::flow::INITIAL_WINDOW;
 use crate::wire::items::{FEED_STREAM, GRPC_STREAMS};
 
 /// The task of a stream's handler, and the stream's state in the backend. `tests/processes/bound.rs` compares it with the heap.
-pub(crate) const STREAM_BYTES: u64 = 6900;
+pub(crate) const STREAM_BYTES: u64 = 7000;
 
 /// What is left of that if the handler outlives the stream.
 const HANDLER_BYTES: u64 = 2 * 1024;
@@ -144,6 +144,9 @@ impl<L: BackendLink> Arrived<L> {
                 let Some(permit) = Box::pin(incoming.admit(&*link)).await else {
                     return incoming.refuse(stream);
                 };
+                if incoming.opener_retries && !incoming.peer.memory.may_start_stream() {
+                    return stream.refuse_for_memory();
+                }
                 let handling = async {
                     nesting::serve(incoming.tier, Box::pin(handle(stream))).await;
                     Box::pin(incoming.passed_on(dropped)).await;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 
 use super::writer::FrameWriter;
@@ -29,6 +29,8 @@ pub(crate) struct FrameReader {
     subscriber: Option<Arc<NodeState>>,
     /// Dropped with the reader.
     pub(crate) open: Option<oneshot::Sender<()>>,
+    /// Gets a permit for each [`Kind::Paused`] that is read.
+    pub(crate) pauses: Option<Arc<Semaphore>>,
 }
 
 /// Where the frames of one stream come from.
@@ -43,6 +45,9 @@ pub(crate) trait Source: Send + Sync {
 
     /// See [`FrameReader::zero_copy`].
     fn avoid_copies(&mut self) {}
+
+    /// Makes it receive the next frame even if the application stops polling.
+    fn commit_to_next(&mut self) {}
 }
 
 /// Parses a byte stream.
@@ -62,7 +67,7 @@ type Reading = BoxFuture<'static, (io::Result<Option<Run>>, Option<Buffered>)>;
 struct Intake {
     memory: Arc<PeerMemory>,
     runtime: Handle,
-    /// Set when the frame that is being read begins to wait for memory, or to hold it.
+    /// Set when the frame that is being read begins to wait for memory, or to hold it here or at its sender.
     is_leasing: AtomicBool,
     is_zero_copy: AtomicBool,
     /// For the frames that were read last and the bytes after them, until the application asks for more.
@@ -157,11 +162,16 @@ impl Source for Parser {
     fn avoid_copies(&mut self) {
         self.intake.is_zero_copy.store(true, Relaxed);
     }
+
+    fn commit_to_next(&mut self) {
+        self.intake.is_leasing.store(true, Relaxed);
+    }
 }
 
 impl FrameReader {
     pub(crate) fn new(source: impl Source + 'static) -> Self {
-        Self { run: Run::default(), source: Box::new(source), subscriber: None, open: None }
+        let source = Box::new(source);
+        Self { run: Run::default(), source, subscriber: None, open: None, pauses: None }
     }
 
     /// From now on, an item may have [more](Frame::more) than one slice.
@@ -183,12 +193,20 @@ impl FrameReader {
 
     /// `None` if the peer has finished.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Frame>, CallError>> {
-        let next = match self.run.next() {
-            Some(frame) => Ok(Some(frame)),
-            None => ready!(self.source.poll_run(cx)).map(|run| {
-                self.run = run.unwrap_or_default();
-                self.run.next()
-            }),
+        let next = loop {
+            let next = match self.run.next() {
+                Some(frame) => Ok(Some(frame)),
+                None => ready!(self.source.poll_run(cx)).map(|run| {
+                    self.run = run.unwrap_or_default();
+                    self.run.next()
+                }),
+            };
+            let (Ok(Some(Frame { kind: Kind::Paused, .. })), Some(pauses)) = (&next, &self.pauses)
+            else {
+                break next;
+            };
+            pauses.add_permits(1);
+            self.source.commit_to_next();
         };
         Poll::Ready(match (next, &self.subscriber) {
             (Ok(Some(Frame { kind: Kind::End, .. })), Some(_)) => Ok(None),

@@ -40,8 +40,8 @@ pub(crate) struct FrameWriter {
 }
 
 struct Background {
-    /// Has the task that writes what was not written at once.
-    task: JoinSet<()>,
+    /// Has the task that writes what was not written at once. `None` after its end, because a handle keeps its memory.
+    task: Option<JoinSet<()>>,
     /// The small frames that the task writes next. `None` unless it runs.
     joined: Option<Vec<u8>>,
     /// When the last small item was written at once.
@@ -100,7 +100,7 @@ pub(crate) struct Vacancy<'a> {
 impl FrameWriter {
     pub(crate) fn new(writer: Option<StreamWriter>, peer: &PeerCore) -> Self {
         let background = Background {
-            task: JoinSet::new(),
+            task: None,
             joined: None,
             written_at: None,
             writing: 0,
@@ -122,6 +122,11 @@ impl FrameWriter {
         self.monitor.iter().for_each(|monitor| monitor.set_read_ahead(bytes));
     }
 
+    /// The memory of a `frame` that has to wait before it is sent.
+    pub(crate) fn charge_unsent(&self, frame: &Bytes) -> Charge {
+        self.background.lock().memory.holder().charge(frame.len() as u64)
+    }
+
     /// Waits until the last frame is written.
     pub(crate) async fn vacancy(&self) -> Result<Vacancy<'_>, CallError> {
         let locked = Arc::clone(&self.writer).lock_owned().await;
@@ -133,7 +138,10 @@ impl FrameWriter {
 
     /// Waits until the last frame is written, and then takes this one without waiting. So a cancelled call has sent nothing.
     pub(crate) async fn send(&self, frame: Bytes) -> Result<(), CallError> {
-        self.vacancy().await?.send(frame)
+        let memory = self.is_blocked().then(|| self.charge_unsent(&frame));
+        let vacancy = self.vacancy().await?;
+        drop(memory);
+        vacancy.send(frame)
     }
 
     /// Like [`send`](Self::send), but the item may share its write with others.
@@ -237,6 +245,7 @@ impl Vacancy<'_> {
                     background.joined = None;
                 }
                 let Some(more) = background.take_joined() else {
+                    background.task = None;
                     // Under the lock, so that a sender finds either this task or a free writer.
                     return drop(writer);
                 };
@@ -248,7 +257,6 @@ impl Vacancy<'_> {
         background.joined = Some(joined);
         background.writing = len;
         background.update_charge();
-        while background.task.try_join_next().is_some() {}
-        background.task.spawn_on(write, &of.node.runtime);
+        background.task.insert(JoinSet::new()).spawn_on(write, &of.node.runtime);
     }
 }
