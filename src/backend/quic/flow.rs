@@ -10,6 +10,7 @@
 //!
 //! Lock order: a stream, then quinn's connection, then the [ledger].
 
+mod account;
 mod buffer;
 mod credit;
 mod grants;
@@ -21,6 +22,7 @@ mod shares;
 mod state;
 mod stop;
 mod task;
+mod totals;
 mod tuner;
 mod window;
 

@@ -17,6 +17,9 @@ pub(super) const MIN_WINDOW: u64 = 256 * 1024;
 /// settles it, so more is neither requested nor given.
 pub(super) const MAX_CREDIT: u64 = u32::MAX as u64;
 
+/// Scarce credit wakes one blocked stream for so many bytes.
+const BYTES_PER_WAKE_UP: u64 = 1024;
+
 /// The counters are bytes since the connection began.
 #[derive(Debug, Default)]
 pub(super) struct Credit {
@@ -35,7 +38,7 @@ pub(super) struct Credit {
     requests: u32,
     /// Whether the peer gave less than was last requested.
     pub(super) is_scarce: bool,
-    /// The streams that have waited for credit since the last response.
+    /// The streams that wait for credit.
     blocked: BTreeSet<u64>,
 }
 
@@ -68,6 +71,11 @@ impl Credit {
         self.is_ample() && self.requests == 0 && self.begin_request()
     }
 
+    /// The stream has written, or has ended.
+    pub(super) fn unblock(&mut self, stream: u64) {
+        self.blocked.remove(&stream);
+    }
+
     /// A further request after a refusal, unless one is in flight.
     pub(super) fn retry(&mut self, cwnd: u64) -> Option<Message> {
         (self.is_scarce && self.requests == 0 && self.begin_request()).then(|| self.request(cwnd))
@@ -92,12 +100,17 @@ impl Credit {
         Message::CreditRequest { settled: self.settled, wanted }
     }
 
-    /// Returns the streams to wake.
-    pub(super) fn on_response(&mut self, wanted: u64, limit: u64) -> BTreeSet<u64> {
+    /// Returns the streams to wake, and whether to send a request. Those streams may leave credit for others, which only a further
+    /// response would wake.
+    pub(super) fn on_response(&mut self, wanted: u64, limit: u64) -> (Vec<u64>, bool) {
         self.requests = self.requests.saturating_sub(1);
         self.limit = self.limit.max(limit.min(self.spent + MAX_CREDIT));
         self.is_scarce = limit < wanted;
-        std::mem::take(&mut self.blocked)
+        let count =
+            if self.is_scarce { self.unspent().div_ceil(BYTES_PER_WAKE_UP) } else { u64::MAX };
+        let woken = (0..count).map_while(|_| self.blocked.pop_first()).collect();
+        let has_more = count > 0 && !self.blocked.is_empty();
+        (woken, has_more && self.requests == 0 && self.begin_request())
     }
 
     /// Keeps only as much credit as was spent since the last recall.
@@ -142,7 +155,7 @@ mod tests {
         assert!(credit.on_blocked(0) && !credit.on_blocked(4));
         let wanted = 12 * MIB + 2 * MIN_WINDOW;
         assert_eq!(credit.request(4 * MIB), Message::CreditRequest { settled: 0, wanted });
-        assert_eq!(credit.on_response(wanted, wanted), [0, 4].into());
+        assert_eq!(credit.on_response(wanted, wanted), (vec![0, 4], false));
         assert!(!credit.spend(2 * MIB) && credit.spend(MIB));
         credit.settle(3 * MIB);
         credit.on_recall();
@@ -157,7 +170,22 @@ mod tests {
         assert!(!credit.on_blocked(0));
         assert!(credit.tick(0).is_some());
         credit.on_response(MIB, 0);
+        credit.unblock(0);
         assert_eq!(credit.tick(0), None);
         assert!(credit.is_ample() && !credit.is_in_use());
+    }
+
+    #[test]
+    fn scarce_credit_wakes_only_the_streams_that_it_can_serve() {
+        let mut credit = Credit { max_window: MIB, ..Credit::default() };
+        (0..5).for_each(|stream| _ = credit.on_blocked(stream));
+        assert_eq!(credit.on_response(MIB, 0), (vec![], false));
+        assert_eq!(credit.on_response(MIB, 2000), (vec![0, 1], true));
+        assert_eq!(
+            credit.on_response(MIB, 2000),
+            (vec![2, 3], true),
+            "the first two wrote nothing"
+        );
+        assert_eq!(credit.on_response(MIB, 2000), (vec![4], false));
     }
 }

@@ -3,69 +3,34 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
+use super::account::{Account, MAX_PIECES, Stream};
 use super::credit::{Credit, MIN_WINDOW};
-use super::shares::{Backlog, Class, Policy, Priority, SPARSE, Shares};
+use super::shares::{Class, Policy, Priority, SPARSE, Shares};
+use super::totals::{Load, Totals};
 use super::tuner::Tuner;
 use super::window::Windows;
 use crate::backend::BidiError;
 use crate::error::AssociationError;
 use crate::node_state::memory::Charge;
-use crate::wire::flow::{INITIAL_WINDOW, MAX_EXTRA, Message};
-use crate::wire::frame::PIECE;
+use crate::wire::flow::{MAX_EXTRA, Message};
 
 /// A smaller piece is charged this many bytes, because it keeps a larger block allocated.
 const MIN_CHARGE: u64 = 1024;
 
-/// How many pieces of one stream quinn may hold, because it scans them for every packet. Byte streams also share this number, so
-/// that the small items of many streams join each other instead of queueing one by one.
-const MAX_PIECES: u32 = 8192;
-
 /// A window is tuned for at least this congestion window, because on a short path it also has to cover scheduling delays.
 const MIN_CWND: u64 = 64 * 1024;
 
-/// What the flow task tells a sending stream between its writes.
-pub(super) trait Stream: Send + Sync {
-    /// Applies [`Ledger::priority`].
-    fn reprioritize(&self);
-
-    /// The peer has announced that it stops the stream.
-    fn expect_stop(self: Arc<Self>);
-}
-
 pub(super) struct Ledger {
     streams: BTreeMap<u64, Account>,
-    /// Those with pieces in quinn, so that idle streams cost no time.
-    busy: BTreeSet<u64>,
+    totals: Totals,
+    /// The streams whose windows may have grown.
+    tuned: BTreeSet<u64>,
     windows: Windows,
-    /// The unacknowledged bytes of all streams, and their pieces.
-    unacked: u64,
-    pieces: u32,
     /// `None` while no streams compete.
     shares: Option<Shares>,
     closed: Option<AssociationError>,
-}
-
-struct Account {
-    stream: Weak<dyn Stream>,
-    policy: Policy,
-    priority: Priority,
-    /// Offsets up to which quinn has the stream, the peer's QUIC stack has it, and the peer's application has read it.
-    written: u64,
-    acked: u64,
-    consumed: u64,
-    /// The charges of the pieces that quinn holds.
-    charged: u64,
-    pieces: u32,
-    /// The same charges in the node's account, for a byte stream. Other streams send messages, which are charged as such.
-    memory: Option<Charge>,
-    tuner: Tuner,
-    /// The offset up to which the last bytes of a shutdown may go without window or credit.
-    lifted_to: u64,
-    finished: bool,
-    verdict: Option<Result<(), u64>>,
-    writer: Option<Waker>,
 }
 
 /// A write that the ledger has booked.
@@ -81,61 +46,13 @@ pub(super) struct Booking {
     pub(super) needs_credit: bool,
 }
 
-impl Account {
-    fn unacked(&self) -> u64 {
-        self.written - self.acked
-    }
-
-    fn outstanding(&self) -> u64 {
-        self.written.saturating_sub(self.consumed)
-    }
-
-    /// The stream's class, if it has a backlog that counts towards the class's share.
-    fn backlogged(&self) -> Option<Class> {
-        self.policy.class().filter(|_| self.unacked() > 0 && self.priority != Priority::Sparse)
-    }
-
-    /// A byte stream may have up to `fair_pieces`.
-    fn capacity(&self, windows: &Windows, fair_pieces: u32) -> u64 {
-        if self.written < self.lifted_to {
-            return (self.lifted_to - self.written).min(PIECE as u64);
-        }
-        let max_pieces =
-            if self.policy.class() == Some(Class::ByteStreams) { fair_pieces } else { MAX_PIECES };
-        if self.charged > windows.buffer(&self.tuner) + PIECE as u64 || self.pieces >= max_pieces {
-            return 0;
-        }
-        let room = windows.room(&self.tuner, self.policy, self.outstanding()).min(PIECE as u64);
-        match &self.memory {
-            Some(memory) if !memory.holder().has_room(room) => {
-                room.min(INITIAL_WINDOW.saturating_sub(self.unacked()))
-            }
-            _ => room,
-        }
-    }
-
-    fn set_charged(&mut self, bytes: u64) {
-        self.charged = bytes;
-        if let Some(memory) = &mut self.memory {
-            memory.set(bytes);
-        }
-    }
-
-    fn wake(&mut self) {
-        if let Some(writer) = self.writer.take() {
-            writer.wake();
-        }
-    }
-}
-
 impl Ledger {
     pub(super) fn new(windows: Windows) -> Self {
         Self {
             streams: BTreeMap::new(),
-            busy: BTreeSet::new(),
+            totals: Totals::default(),
+            tuned: BTreeSet::new(),
             windows,
-            unacked: 0,
-            pieces: 0,
             shares: None,
             closed: None,
         }
@@ -145,14 +62,10 @@ impl Ledger {
         &mut self.windows.credit
     }
 
-    fn busy(&self) -> impl Iterator<Item = &Account> {
-        self.busy.iter().filter_map(|id| self.streams.get(id))
-    }
-
     /// How many pieces a byte stream may have: an equal share once the connection has [`MAX_PIECES`], but at least
     /// two, for its opening and its first frame.
     fn fair_pieces(&self) -> u32 {
-        let sharing = if self.pieces < MAX_PIECES { 1 } else { self.busy.len() as u32 };
+        let sharing = if self.totals.pieces < MAX_PIECES { 1 } else { self.totals.busy };
         (MAX_PIECES / sharing).max(2)
     }
 
@@ -165,6 +78,7 @@ impl Ledger {
     }
 
     pub(super) fn lift_window(&mut self, id: u64) {
+        self.tuned.insert(id);
         self.update(id, |account| {
             account.tuner.lift();
             account.lifted_to = account.written + MIN_WINDOW;
@@ -173,16 +87,15 @@ impl Ledger {
 
     /// Whether no stream has a backlog.
     pub(super) fn is_idle(&self) -> bool {
-        self.unacked <= SPARSE
+        self.totals.unacked <= SPARSE
     }
 
     /// Whether messages queue for a link with this congestion window.
     pub(super) fn is_backlogged(&self, cwnd: u64) -> bool {
-        let sharing = self.busy().filter(|account| matches!(account.policy, Policy::Share(_)));
-        let large: u64 = sharing.map(Account::unacked).filter(|unacked| *unacked > SPARSE).sum();
+        let Totals { large, unacked, .. } = self.totals;
         // Half a window of large messages delays nothing by more than half an RTT. Small ones may fill the window, because that is
         // when batches pay. Beyond it the link is the limit, and not the CPU. A small window may be about to double.
-        large > cwnd / 2 || self.unacked > MIN_CWND.clamp(cwnd, 2 * cwnd)
+        large > cwnd / 2 || unacked > MIN_CWND.clamp(cwnd, 2 * cwnd)
     }
 
     /// Opens the account of a stream that has written up to `offset`.
@@ -193,23 +106,7 @@ impl Ledger {
         offset: u64,
         memory: Option<Charge>,
     ) {
-        let account = Account {
-            stream,
-            policy: Policy::Share(Class::Calls),
-            priority: Priority::Shared,
-            written: offset,
-            acked: offset,
-            consumed: 0,
-            charged: 0,
-            pieces: 0,
-            memory,
-            tuner: Tuner::default(),
-            lifted_to: 0,
-            finished: false,
-            verdict: None,
-            writer: None,
-        };
-        self.streams.insert(id, account);
+        self.streams.insert(id, Account::new(stream, offset, memory));
     }
 
     /// The stream writes no more.
@@ -225,9 +122,8 @@ impl Ledger {
     pub(super) fn remove(&mut self, id: u64) {
         if let Some(mut account) = self.streams.remove(&id) {
             account.wake();
-            self.busy.remove(&id);
-            self.pieces -= account.pieces;
-            self.unacked -= account.unacked();
+            self.totals.update(id, account.load(), Load::default());
+            self.credit().unblock(id);
         }
     }
 
@@ -284,7 +180,8 @@ impl Ledger {
     /// Books a piece of `len` bytes before quinn gets it. [`release`](Self::release) must follow.
     pub(super) fn book(&mut self, id: u64, policy: Policy, len: u64) -> Option<Booking> {
         let account = self.streams.get_mut(&id)?;
-        let competes = self.unacked - account.unacked() > SPARSE;
+        let before = account.load();
+        let competes = self.totals.unacked - before.unacked > SPARSE;
         let contended = competes && self.shares.is_none() && policy.class().is_some();
         if contended {
             self.shares = Some(Shares::default());
@@ -293,24 +190,21 @@ impl Ledger {
         let free = self.windows.own(&account.tuner).saturating_sub(account.outstanding());
         let spent = len.saturating_sub(free);
         let needs_credit = self.windows.credit.spend(spent);
-        self.unacked += len;
+        self.windows.credit.unblock(id);
         account.written += len;
         account.set_charged(account.charged + len.max(MIN_CHARGE));
-        self.pieces += 1;
         account.pieces += 1;
-        if account.pieces == 1 {
-            self.busy.insert(id);
-        }
         account.policy = policy;
         account.priority = match (policy, &mut self.shares) {
             (Policy::Strict(priority), _) => priority,
             (Policy::Share(class), Some(shares)) => shares.on_write(class, len, account.unacked()),
             // Tiny calls may be queued, which have no account.
-            (Policy::Share(_), None) if self.unacked <= SPARSE => Priority::Sparse,
+            (Policy::Share(_), None) if self.totals.unacked + len <= SPARSE => Priority::Sparse,
             (Policy::Share(_), None) => Priority::Shared,
             (Policy::Batch, Some(shares)) => shares.on_batch(len),
             (Policy::Batch, None) => Priority::Sparse,
         };
+        self.totals.update(id, before, account.load());
         let window = self.windows.effective(&account.tuner);
         let tight = account.tuner.on_write(window, account.written, account.outstanding());
         Some(Booking { range, priority: account.priority, contended, tight, spent, needs_credit })
@@ -319,10 +213,10 @@ impl Ledger {
     /// quinn has not taken the last `len` bytes of the latest piece.
     pub(super) fn unbook(&mut self, id: u64, len: u64) {
         let Some(account) = self.streams.get_mut(&id) else { return };
-        self.unacked -= account.unacked();
+        let before = account.load();
         account.written -= len;
         account.acked = account.acked.min(account.written);
-        self.unacked += account.unacked();
+        self.totals.update(id, before, account.load());
     }
 
     /// quinn has dropped a piece. It does so in order, when the peer has acknowledged all of it.
@@ -330,26 +224,30 @@ impl Ledger {
         self.credit().settle(spent);
         let fair_pieces = self.fair_pieces();
         let Some(account) = self.streams.get_mut(&id) else { return };
-        self.pieces -= 1;
+        let before = account.load();
         account.pieces -= 1;
-        if account.pieces == 0 {
-            self.busy.remove(&id);
-        }
         account.set_charged(account.charged - (piece.end - piece.start).max(MIN_CHARGE));
         if piece.start < account.written {
             let acked = piece.end.min(account.written).saturating_sub(account.acked);
             account.acked += acked;
-            self.unacked -= acked;
             if let (Some(class), Some(shares)) = (account.policy.class(), &mut self.shares) {
                 shares.on_ack(class, acked);
             }
         }
+        self.totals.update(id, before, account.load());
         // Without credit the writer has to look again too, so that it asks for some.
         if account.capacity(&self.windows, fair_pieces) > 0
             || spent > 0 && self.windows.credit.unspent() == 0
         {
             account.wake();
         }
+    }
+
+    /// Applies a [`Message::Credit`]. Returns whether to request credit again.
+    pub(super) fn on_credit(&mut self, wanted: u64, limit: u64) -> bool {
+        let (unblocked, needs_credit) = self.credit().on_response(wanted, limit);
+        unblocked.into_iter().for_each(|id| self.wake(id));
+        needs_credit
     }
 
     /// Applies a message from the peer. One about a stream that has ended is ignored.
@@ -363,10 +261,6 @@ impl Ledger {
                 self.credit().max_window = bytes.min(MAX_EXTRA);
                 self.streams.values_mut().for_each(Account::wake);
             }
-            Message::Credit { wanted, limit } => {
-                let blocked = self.credit().on_response(wanted, limit);
-                blocked.into_iter().for_each(|id| self.wake(id));
-            }
             Message::Consumed { stream, offset } => {
                 self.update(stream, |account| account.consumed = offset);
             }
@@ -377,6 +271,7 @@ impl Ledger {
             Message::Request { .. }
             | Message::LargePackets { .. }
             | Message::CreditRequest { .. }
+            | Message::Credit { .. }
             | Message::Recall
             | Message::Stopped { .. } => {}
             Message::Verdict { stream, verdict } => {
@@ -389,13 +284,15 @@ impl Ledger {
     pub(super) fn grow(&mut self, id: u64, cwnd: u64) -> Option<Message> {
         let account = self.streams.get_mut(&id).filter(|account| !account.finished)?;
         // The stream's part is that of its unacknowledged bytes, but at least what the others leave.
-        let part = cwnd.saturating_mul(account.unacked()) / self.unacked.max(1);
-        let part = part.max(cwnd.saturating_sub(self.unacked - account.unacked())).max(MIN_CWND);
+        let part = cwnd.saturating_mul(account.unacked()) / self.totals.unacked.max(1);
+        let part =
+            part.max(cwnd.saturating_sub(self.totals.unacked - account.unacked())).max(MIN_CWND);
         let window = self.windows.effective(&account.tuner);
         if !account.tuner.grow(window, part, self.windows.max_buffer) {
             return None;
         }
         account.wake();
+        self.tuned.insert(id);
         if self.windows.credit.is_ample() {
             return None;
         }
@@ -407,15 +304,17 @@ impl Ledger {
     pub(super) fn shrink(&mut self, cwnd: u64, requests: &mut Vec<Message>) -> bool {
         requests.extend(self.credit().tick(cwnd));
         let base = self.windows.base;
-        for (&stream, account) in &mut self.streams {
+        self.tuned.retain(|&stream| {
+            let Some(account) = self.streams.get_mut(&stream) else { return false };
             if account.finished && account.unacked() == 0 {
                 // The peer returns no credit after the end, so the window would never look unused.
                 account.tuner = Tuner::default();
             }
             let extra = account.tuner.shrink(base, account.outstanding());
             requests.extend(extra.map(|extra| Message::Request { stream, extra }));
-        }
-        self.credit().is_in_use() || self.streams.values().any(|account| account.tuner.has_grown())
+            account.tuner.has_grown()
+        });
+        self.credit().is_in_use() || !self.tuned.is_empty()
     }
 
     fn update(&mut self, id: u64, change: impl FnOnce(&mut Account)) {
@@ -442,21 +341,20 @@ impl Ledger {
         cwnd: u64,
         changed: &mut Vec<Arc<dyn Stream>>,
     ) -> bool {
-        let mut backlogs = [Backlog::default(); 3];
-        for account in self.busy() {
-            if let Some(class) = account.backlogged() {
-                backlogs[class as usize].streams += 1;
-                backlogs[class as usize].bytes += account.unacked();
-            }
-        }
-        self.shares.take_if(|_| self.unacked <= SPARSE);
+        self.shares.take_if(|_| self.totals.unacked <= SPARSE);
         let Some(shares) = &mut self.shares else { return false };
-        shares.advance(sent, cwnd, backlogs);
-        for id in &self.busy {
-            let Some(account) = self.streams.get_mut(id) else { continue };
-            let Some(class) = account.backlogged() else { continue };
-            let priority = shares.priority(class);
-            if std::mem::replace(&mut account.priority, priority) != priority {
+        shares.advance(sent, cwnd, self.totals.backlogs);
+        for class in Class::ALL {
+            let (due, outdated) = match shares.priority(class) {
+                Priority::Shared => (Priority::Shared, Priority::Underserved),
+                raised => (raised, Priority::Shared),
+            };
+            while let Some(id) = self.totals.first_at(class, outdated)
+                && let Some(account) = self.streams.get_mut(&id)
+            {
+                let before = account.load();
+                account.priority = due;
+                self.totals.update(id, before, account.load());
                 changed.extend(account.stream.upgrade());
             }
         }

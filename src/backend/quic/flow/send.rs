@@ -11,7 +11,7 @@ use bytes::{Buf, Bytes};
 use quinn::{SendStream, StoppedError, VarInt, WriteError};
 use tokio::sync::{Notify, SetOnce};
 
-use super::ledger::Stream;
+use super::account::Stream;
 use super::receive::Inbound;
 use super::shares::{Class, Policy, Priority};
 use super::state::{Flow, Job};

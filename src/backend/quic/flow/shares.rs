@@ -8,7 +8,7 @@ use crate::backend::Traffic;
 use crate::wire::lane::Lane;
 
 /// Stream priorities, from the lowest. The first is quinn's default.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Priority {
     Shared,
     /// The stream's class has had less than its share.
@@ -22,11 +22,15 @@ pub(super) enum Priority {
 }
 
 /// The kinds of traffic that share what the strict priorities leave.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Class {
     Calls,
     Tells,
     ByteStreams,
+}
+
+impl Class {
+    pub(super) const ALL: [Self; 3] = [Self::Calls, Self::Tells, Self::ByteStreams];
 }
 
 /// How a stream gets its priority.
@@ -79,7 +83,7 @@ const SPARSE_BURST: u64 = 4 * SPARSE;
 const BATCH_BURST: u64 = 64 * 1024;
 
 /// What a class has in quinn, apart from its sparse streams.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(super) struct Backlog {
     pub(super) streams: u32,
     pub(super) bytes: u64,

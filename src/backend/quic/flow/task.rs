@@ -319,6 +319,11 @@ async fn listen(flow: Arc<Flow>, connection: Connection, mut stream: RecvStream)
                     stream.expect_stop();
                 }
             }
+            Some(Message::Credit { wanted, limit }) => {
+                if flow.ledger().on_credit(wanted, limit) {
+                    flow.submit(Job::RenewCredit);
+                }
+            }
             Some(Message::Recall) => flow.submit(Job::Recalled),
             Some(Message::LargePackets { token }) => drop(flow.peer_token.set(token)),
             Some(message) => flow.ledger().receive(message),
