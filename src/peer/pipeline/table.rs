@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry::{Occupied, Vacant};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
 use tokio::sync::watch;
@@ -191,12 +192,19 @@ impl<H> Table<H> {
         let is_prefix = |key: &str| {
             path.strip_prefix(key).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         };
-        // Goes through the handlers and not through the parts of the path, because a peer chooses how many parts there are. A
+        // Goes back through the handlers and not through the parts of the path, because a peer chooses how many parts there are. A
         // longer prefix sorts after a shorter one.
-        let handlers = self.0.read();
-        let found =
-            handlers.iter().rfind(|(key, entry)| is_prefix(key) && eligible(&entry.handler));
-        found.map(|(_, entry)| Arc::clone(entry))
+        let (handlers, mut bound) = (self.0.read(), Included(path));
+        loop {
+            let (key, entry) = handlers.range::<str, _>((Unbounded, bound)).next_back()?;
+            if is_prefix(key) && eligible(&entry.handler) {
+                return Some(Arc::clone(entry));
+            }
+            // Any prefix before this key is one of the part that it shares with the path.
+            let same = key.chars().zip(path.chars()).take_while(|(own, other)| own == other);
+            let shared = &path[..same.map(|(own, _)| own.len_utf8()).sum()];
+            bound = if shared == &**key { Excluded(shared) } else { Included(shared) };
+        }
     }
 
     /// Sorted by name.
@@ -211,7 +219,26 @@ impl<H> Table<H> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    proptest! {
+        #[test]
+        fn a_path_finds_what_a_scan_of_all_handlers_finds(
+            keys in prop::collection::btree_map("[aäö/-]{0,4}", any::<bool>(), 0..40),
+            path in "[aäö/-]{0,6}",
+        ) {
+            let handlers = Table::default();
+            for (key, is_eligible) in &keys {
+                handlers.set(RequestKind::Tell, key, (key, *is_eligible)).unwrap();
+            }
+            let is_prefix = |key: &str| path == key || path.starts_with(&format!("{key}/"));
+            let scanned = keys.iter().rfind(|(key, is_eligible)| **is_eligible && is_prefix(key));
+            let found = handlers.get_for_path(&path, |(_, is_eligible)| *is_eligible);
+            prop_assert_eq!(found.map(|entry| entry.handler.0), scanned.map(|(key, _)| key));
+        }
+    }
 
     #[test]
     fn longest_prefix_wins() {
