@@ -209,6 +209,12 @@ pub(crate) trait BackendLink: Clone + Send + Sync + 'static {
         None
     }
 
+    /// Waits until the link sends a packet, which it also does for each that arrives. A backend without packets returns at once. Only
+    /// one task may wait. Cancel-safe.
+    fn activity(&self) -> impl Future<Output = ()> + Send {
+        std::future::ready(())
+    }
+
     /// Waits until [`rejected_since`](Self::rejected_since) has a new time. Only one task may wait. Cancel-safe.
     fn rejection(&self) -> impl Future<Output = ()> + Send {
         std::future::pending()

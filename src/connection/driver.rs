@@ -20,6 +20,7 @@ mod closed_port;
 mod perform;
 mod reachability;
 mod replaced;
+mod rest;
 mod silence;
 mod stuck;
 #[cfg(test)]
@@ -178,7 +179,10 @@ impl<B: Backend> Driver<B> {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let peer = Arc::clone(&self.peer);
+        let mut next_rest = None;
         let deadline = loop {
+            // Anything that wakes the driver ends its rest.
+            let rest = next_rest.take();
             let wake_at = self.association.wake_at().map(Instant::from_std);
             let check_at = self.reachability.check_at;
             tokio::select! {
@@ -188,12 +192,17 @@ impl<B: Backend> Driver<B> {
                 () = sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => {
                     self.feed(Input::Timer { pending: self.peer.has_pending() });
                 }
-                _ = tick.tick() => {
+                _ = tick.tick(), if rest.is_none() => {
+                    let seen = self.activity.seen;
                     self.tick();
                     if self.forget() {
                         return;
                     }
+                    if self.activity.seen == seen {
+                        next_rest = self.try_rest();
+                    }
                 }
+                () = rest::ended(rest.as_ref(), &peer.node) => {}
                 () = sleep_until(check_at.unwrap_or_else(Instant::now)), if check_at.is_some() => {
                     self.check_path();
                 }
@@ -208,6 +217,9 @@ impl<B: Backend> Driver<B> {
                         return;
                     }
                 }
+            }
+            if rest.is_some() {
+                self.pulse = Pulse::new();
             }
             self.note_status();
         };

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use tokio::sync::Notify;
+
 use crate::error::BindError;
 use crate::identity::Identity;
 use crate::identity::peer::Policy;
@@ -12,6 +14,7 @@ use crate::util::sync::RwLock;
 pub(crate) struct Present {
     identity: RwLock<Identity>,
     number: AtomicU64,
+    replaced: Notify,
     /// With a count of its changes.
     policy: RwLock<(Arc<Policy>, u64)>,
 }
@@ -21,6 +24,7 @@ impl Present {
         Arc::new(Self {
             identity: RwLock::new(identity.clone()),
             number: AtomicU64::new(0),
+            replaced: Notify::new(),
             policy: RwLock::new((Arc::new(policy.clone()), 0)),
         })
     }
@@ -48,6 +52,7 @@ impl Present {
     pub(crate) fn replace(&self, identity: &Identity) {
         *self.identity.write() = identity.clone();
         self.number.fetch_add(1, Ordering::Release);
+        self.replaced.notify_waiters();
     }
 }
 
@@ -66,6 +71,15 @@ impl Identities {
     /// How often the identity was replaced.
     pub(crate) fn number(&self) -> u64 {
         self.0.as_ref().map_or(0, |(present, _)| present.number())
+    }
+
+    /// Waits until that [`number`](Self::number) is not `known` any more.
+    pub(crate) async fn replaced(&self, known: u64) {
+        let Some((present, _)) = &self.0 else { return std::future::pending().await };
+        let replaced = present.replaced.notified();
+        if present.number() == known {
+            replaced.await;
+        }
     }
 
     /// Uses `identity` for new connections from now on. An error changes nothing.

@@ -351,6 +351,10 @@ impl BackendLink for QuicLink {
         self.path.rejected_since()
     }
 
+    async fn activity(&self) {
+        self.path.next_packet().await;
+    }
+
     async fn rejection(&self) {
         self.path.rejection.notified().await;
     }

@@ -86,6 +86,9 @@ pub(super) struct Path {
     pub(super) resize: Notify,
     /// Wakes the task that reports a [rejected](Self::rejected_since) path.
     pub(super) rejection: Notify,
+    /// Wakes the task that waits for the [next packet](Self::next_packet), if one does.
+    sent: Notify,
+    is_awaited: AtomicBool,
     state: Mutex<State>,
     /// Packets that this node has discarded, and the most that was reported of the other lost ones.
     discarded: AtomicU64,
@@ -162,6 +165,12 @@ impl Path {
     /// Whether the peer has acknowledged a packet that was sent then or later.
     pub(super) fn has_delivered_since(&self, sent: Instant) -> bool {
         self.state.lock().delivered >= Some(sent)
+    }
+
+    /// Waits until the connection sends a packet.
+    pub(super) async fn next_packet(&self) {
+        self.is_awaited.store(true, Relaxed);
+        self.sent.notified().await;
     }
 
     pub(super) fn on_rejected(&self, at: Instant) {
@@ -279,6 +288,10 @@ impl Path {
 
     /// Returns how the packets leave that quinn has just made. `is_limited`: whether they exceed the congestion window.
     pub(super) fn on_sent(self: &Arc<Self>, now: Instant, sent: Sent, is_limited: bool) -> Egress {
+        if self.is_awaited.load(Relaxed) {
+            self.is_awaited.store(false, Relaxed);
+            self.sent.notify_one();
+        }
         let state = &mut *self.state.lock();
         let may_leave = || !is_limited || sent.is_response || self.take_exempt();
         let once = state.size.on_sent(now, sent, may_leave);

@@ -45,7 +45,7 @@ const DROPPED_FLOWS_WINDOW: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct CarrierWatch {
     /// That of the latest connection, and since when. The time is `None` until the first change.
-    carrier: Carrier,
+    pub(super) carrier: Carrier,
     since: Option<Instant>,
     /// The only carrier that the next dial may use.
     pub(super) next: Option<Carrier>,

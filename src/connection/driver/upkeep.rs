@@ -45,9 +45,11 @@ impl<B: Backend> Driver<B> {
         if !gap.is_zero() {
             self.peer.lanes.iter().for_each(|lane| lane.stood_still(now.into_std(), gap));
         }
-        let mark = |lane: &TellLane| lane.mark(now.into_std(), self.node.config.retention);
-        self.peer.lanes.iter().for_each(mark);
-        self.expire(now.into_std());
+        if self.active.is_none() || self.peer.has_pending() {
+            let mark = |lane: &TellLane| lane.mark(now.into_std(), self.node.config.retention);
+            self.peer.lanes.iter().for_each(mark);
+            self.expire(now.into_std());
+        }
         self.node.buffers.expire(now);
         self.report_failed_tells();
         self.hub.registry.dead_letters.attend();

@@ -320,7 +320,8 @@ async fn listen(flow: Arc<Flow>, connection: Connection, mut stream: RecvStream)
                 }
             }
             Some(Message::Credit { wanted, limit }) => {
-                if flow.ledger().on_credit(wanted, limit) {
+                let needs_credit = flow.ledger().on_credit(wanted, limit);
+                if needs_credit {
                     flow.submit(Job::RenewCredit);
                 }
             }
