@@ -9,6 +9,8 @@ use super::{Ack, LowDelay};
 pub(super) const MEASURE_EVERY: Duration = Duration::from_millis(5);
 /// A flow that has sent less than one full packet meanwhile measures this often, so that it knows the delay of an empty link.
 const MEASURE_QUIET: Duration = Duration::from_secs(4);
+/// A flow that has sent fewer bytes has sent only keep-alives. A measurement for each would double its packets.
+const IDLE_BYTES: u64 = 256;
 
 /// After this many measuring intervals with acknowledgements but no echo of a timestamp, the controller goes by round trips.
 pub(super) const INTERVALS_TO_FIRST_ECHO: u32 = 8;
@@ -33,8 +35,9 @@ impl LowDelay {
     }
 
     fn is_due(&self, last: Mark, next: Mark) -> bool {
-        let busy = next.bytes.saturating_sub(last.bytes) as f64 >= self.mtu;
-        next.at.duration_since(last.at) >= if busy { MEASURE_EVERY } else { MEASURE_QUIET }
+        let bytes = next.bytes.saturating_sub(last.bytes);
+        let interval = if bytes as f64 >= self.mtu { MEASURE_EVERY } else { MEASURE_QUIET };
+        bytes >= IDLE_BYTES && next.at.duration_since(last.at) >= interval
     }
 
     /// The peer has echoed a timestamp.

@@ -20,6 +20,7 @@ use super::common::Common;
 use super::link::{QuicLink, canonical};
 use super::over_tcp::ended;
 use super::path::Port;
+use super::settings::diallers_keep_alive;
 use super::windows::Windows;
 use crate::backend::{BackendLink, Flow, Route};
 use crate::config::Tcp;
@@ -239,7 +240,8 @@ impl Dialler {
         let to = tunnel.as_ref().map_or(to, |tunnel| tunnel.remote);
         // The semaphore is never closed.
         let permit = self.common.dial_starts.acquire().await;
-        let transport = windows.transport_config(&self.common.config);
+        let mut transport = windows.transport_config(&self.common.config);
+        transport.keep_alive_interval(Some(diallers_keep_alive(&self.common.config)));
         let mut client = self.client.clone();
         let path = self.common.path(self.port.clone(), self.carrier);
         client.transport_config(self.common.for_connection(

@@ -105,6 +105,11 @@ pub(super) fn transport_config(config: &Config) -> TransportConfig {
     transport
 }
 
+/// Each packet restarts the keep-alive timers of both sides. The dialler's runs out a little earlier, or both would send one.
+pub(super) fn diallers_keep_alive(config: &Config) -> Duration {
+    config.keep_alive - config.keep_alive / 32
+}
+
 /// It searches again at once after a black hole, because a connection causes those [on purpose](large).
 fn mtu_discovery(limit: u16) -> Option<MtuDiscoveryConfig> {
     let mut mtu = MtuDiscoveryConfig::default();
