@@ -134,9 +134,8 @@ impl<T> Topic<T> {
         T: Serialize,
     {
         let max_units = wait_for_budget().await;
-        use_budget(1);
         let node = node.into();
-        let (peer, mut payload) = (peer(&node, to)?, buffer());
+        let (peer, mut payload) = (peer(&node, to).inspect_err(|_| use_budget(1))?, buffer());
         let work = encode(self.name, &node, message, &mut payload.0)
             .inspect_err(|_| use_budget(max_units))?;
         let units = (work / SERDE_UNIT).min(max_units);

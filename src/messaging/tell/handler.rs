@@ -145,7 +145,9 @@ impl Handler {
                         handled.await
                     };
                     tells.handled(error.map(|error| format!("`{topic}`: {error}")));
-                    tells.pause().await;
+                    if tells.is_clock_due() {
+                        tells.pause().await;
+                    }
                 }
             })
         });
