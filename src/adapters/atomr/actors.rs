@@ -9,7 +9,7 @@
 //! * `sentry` and `sweeper` notice that an exposed actor has stopped.
 
 use std::any::{Any, type_name};
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once, OnceLock, Weak};
@@ -136,7 +136,7 @@ struct Inner {
     transport: WeakTransport,
     node: Arc<NodeState>,
     /// By path, as in `/user/greeter`.
-    exposed: RwLock<HashMap<String, Arc<Exposed>>>,
+    exposed: RwLock<foldhash::HashMap<String, Arc<Exposed>>>,
     /// The message types of all actors that were ever exposed.
     manifests: RwLock<HashSet<&'static str>>,
     sweeper: Sweeper,

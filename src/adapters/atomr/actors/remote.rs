@@ -68,6 +68,9 @@ const TOO_LARGE: u32 = u32::MAX - 1;
 /// atomr's number for bincode.
 const BINCODE: u32 = 1;
 
+/// Most messages fit, so that their buffer does not grow field by field.
+const FIRST_CAPACITY_BYTES: usize = 128;
+
 /// Gives `actor` the type of its messages.
 pub(super) fn typed<M: Serialize + Send + 'static>(actor: Arc<dyn RemoteRef>) -> ActorRef<M> {
     let serialize = |message: M, sender: Option<ActorPath>| {
@@ -82,7 +85,7 @@ pub(super) fn typed<M: Serialize + Send + 'static>(actor: Arc<dyn RemoteRef>) ->
 }
 
 pub(super) fn encode<M: Serialize>(message: &M) -> Result<Vec<u8>, FrameError> {
-    let mut payload = BytesMut::new();
+    let mut payload = BytesMut::with_capacity(FIRST_CAPACITY_BYTES);
     codec::encode(message, &mut payload)?;
     Ok(payload.into())
 }
