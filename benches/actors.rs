@@ -7,14 +7,14 @@
 //! All nodes live in this process and talk over 127.0.0.1. Both transports run in turn, in each round with new nodes:
 //!
 //! * **first response**: from an actor's first `tell` until it has the other actor's response. This includes connecting.
-//! * **rate**: one actor sends 200 000 numbers to another with `ActorRef::tell`, as fast as it can.
+//! * **rate**: one actor sends 200 000 numbers to another with `ActorRef::tell`, as fast as it can: alone, and each with a text of 80 B.
 //! * **out of order**: how many of them arrive behind a number that was sent later.
 //! * **lost**: how many have not arrived when none has come for two seconds.
 //!
 //! The same actors on one node show the limit of the rate. The table shows the median of the rounds, except for messages out of order
 //! and lost, which it adds up.
 //!
-//! A second table has the round trip of an ask and of a `Method`'s call between two nodes, one after the other.
+//! A last table has the round trip of an ask and of a `Method`'s call between two nodes, one after the other.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -42,7 +42,8 @@ enum Message {
     /// Asks the actor to send an answer to this path.
     Question(String),
     Answer,
-    Number(u64),
+    /// With a text, which may be empty.
+    Number(u64, String),
 }
 
 type Select = Arc<dyn Fn(&str) -> ActorRef<Message> + Send + Sync>;
@@ -182,7 +183,7 @@ struct Round {
     lost: u64,
 }
 
-async fn round(mut a: WorkerNode, mut b: WorkerNode) -> Result<Round> {
+async fn round(mut a: WorkerNode, mut b: WorkerNode, text_bytes: usize) -> Result<Round> {
     let worker = (a.select)(&b.path);
     let begun = Instant::now();
     worker.tell(Message::Question(a.path.clone()));
@@ -191,13 +192,14 @@ async fn round(mut a: WorkerNode, mut b: WorkerNode) -> Result<Round> {
 
     let begun = Instant::now();
     let sending = tokio::spawn(async move {
-        (0..NUMBERS).for_each(|number| worker.tell(Message::Number(number)));
+        (0..NUMBERS)
+            .for_each(|number| worker.tell(Message::Number(number, "x".repeat(text_bytes))));
     });
     let (mut arrived, mut next, mut out_of_order, mut last) = (0, 0, 0, begun);
     while arrived < NUMBERS
         && let Ok(Some(message)) = timeout(SILENCE, b.got.recv()).await
     {
-        let Message::Number(number) = message else { continue };
+        let Message::Number(number, _) = message else { continue };
         (arrived, last) = (arrived + 1, Instant::now());
         out_of_order += u64::from(number < next);
         next = next.max(number + 1);
@@ -207,14 +209,20 @@ async fn round(mut a: WorkerNode, mut b: WorkerNode) -> Result<Round> {
     Ok(Round { first_response, rate, out_of_order, lost: NUMBERS - arrived })
 }
 
-fn row(name: &str, rounds: &[Round]) -> [String; 5] {
+fn rate(rounds: &[Round]) -> f64 {
+    median(rounds.iter().map(|round| round.rate).collect())
+}
+
+/// `local` are the rounds on one node, if there were any.
+fn row(name: &str, rounds: &[Round], local: Option<&Vec<Round>>) -> [String; 6] {
     let first = rounds.iter().map(|round| round.first_response.as_secs_f64()).collect();
     let all = NUMBERS as f64 * rounds.len() as f64;
     let percent = |messages: u64| format!("{:.1} %", messages as f64 / all * 100.0);
     [
         name.into(),
         format!("{:.1} ms", median(first) * 1e3),
-        format!("{:.0} /s", median(rounds.iter().map(|round| round.rate).collect())),
+        format!("{:.0} /s", rate(rounds)),
+        local.map_or_else(String::new, |local| format!("{:.2}", rate(rounds) / rate(local))),
         percent(rounds.iter().map(|round| round.out_of_order).sum()),
         percent(rounds.iter().map(|round| round.lost).sum()),
     ]
@@ -232,21 +240,28 @@ fn main() -> Result<()> {
         let runtime = tokio::runtime::Runtime::new()?;
         let mut names = vec![OURS, "atomr-remote/tcp", LOCAL];
         names.retain(|name| options.selects(name));
-        let rounds = interleave("actors", options.rounds(ROUNDS), &names, |&name| {
-            let node =
-                async || if name == OURS { over_quic(&identity).await } else { over_tcp().await };
-            runtime.block_on(async {
-                let (a, b) = if name == LOCAL {
-                    on_one_node().await?
-                } else {
-                    (node().await?, node().await?)
+        for (text_bytes, title) in
+            [(0, "One actor sends to another"), (80, "The same with 80 B of text")]
+        {
+            let rounds = interleave("actors", options.rounds(ROUNDS), &names, |&name| {
+                let node = async || {
+                    if name == OURS { over_quic(&identity).await } else { over_tcp().await }
                 };
-                round(a, b).await
-            })
-        })?;
-        let table = Table::new(["", "first response", "rate", "out of order", "lost"]);
-        let rows = names.iter().zip(rounds).map(|(name, rounds)| row(name, &rounds));
-        report.table("One actor sends to another", "", table.rows(rows));
+                runtime.block_on(async {
+                    let (a, b) = if name == LOCAL {
+                        on_one_node().await?
+                    } else {
+                        (node().await?, node().await?)
+                    };
+                    round(a, b, text_bytes).await
+                })
+            })?;
+            let table =
+                Table::new(["", "first response", "rate", "of one node's", "out of order", "lost"]);
+            let local = rounds.last().filter(|_| names.last() == Some(&LOCAL));
+            let rows = names.iter().zip(&rounds).map(|(name, rounds)| row(name, rounds, local));
+            report.table(title, "", table.rows(rows));
+        }
         if !options.selects(ASK) {
             return Ok(());
         }

@@ -68,7 +68,7 @@ impl Options {
     /// Whether the case with this name is to run. Only whole words match, so `100Mbit` does not select `1100Mbit`.
     pub fn selects(&self, case: &str) -> bool {
         let delimited =
-            |name: &str| format!("-{name}-").to_lowercase().replace(['/', '.', '_'], "-");
+            |name: &str| format!("-{name}-").to_lowercase().replace(['/', '.', '_', ' '], "-");
         let matches = |word: &str| delimited(case).contains(&delimited(word));
         let selected = self.words.iter().all(|words| words.split(',').any(matches));
         self.selected.fetch_or(selected, Relaxed);

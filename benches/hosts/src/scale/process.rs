@@ -127,6 +127,9 @@ impl Nodes {
         if let Some(total) = total {
             config = config.total_memory(total);
         }
+        if let Ok(bytes) = std::env::var("SOCKET_BUFFER") {
+            config = config.socket_buffer(bytes.parse()?);
+        }
         let transport = ClusterTransport::bind(config.build()?, &identity)?;
         let port = transport.address().port();
         self.transports.push(transport);
