@@ -1,9 +1,8 @@
 //! Decides which waiting call gets the next permit, and which are shed.
 //!
 //! Calls are served in order, so a burst succeeds whole if it fits its deadline. A call is shed when its turn comes with less time
-//! left than such calls take. If that also happens to calls that joined later, or those wait long while the queue does not
-//! shrink, the queue stands and is no burst. Then the newest call goes first, and those that it keeps overtaking are shed early
-//! (adaptive LIFO).
+//! left than such calls take. If the queue is [overloaded](load), the newest call goes first, and those that it keeps overtaking are shed
+//! once they have waited as long as recent calls took (adaptive LIFO).
 //!
 //! The calls of a fan-out succeed only together. So among those, an overloaded queue takes the best [`Priority`] instead of the newest,
 //! and all their callees shed the same ones (DAGOR, SoCC 2018).
@@ -12,18 +11,13 @@
 //! an order of its own, and the range with the fewest calls in flight goes first. A call is not shed early because far less patient ones
 //! are late.
 //!
-//! Callers that wait for each response, such as a pool of workers, come back at once when they are shed, and look like an overload.
-//! So the shedding pauses now and then. If the queue does not grow meanwhile, it is served in order again.
-//!
 //! The estimate of how long calls take can be too high, as after an outage. So until a call has missed its deadline, one that
 //! [may fit](Queue::may_fit) all the same is not shed. It waits while the newest call tests the estimate. If no waiting call seems to have
 //! enough time, only one goes through.
 //!
-//! An overloaded queue sheds an overtaken call once that call has waited as long as recent calls took. The overload also
-//! ends when the queue has been empty for that long.
-//!
 //! Time is an argument.
 
+mod load;
 #[cfg(test)]
 mod tests;
 
@@ -34,6 +28,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use self::load::{Load, Phase};
 use super::brake::Brake;
 use super::estimates::{Estimate, Estimates, Miss, range_of};
 use crate::wire::call::Priority;
@@ -46,12 +41,6 @@ const MIN_LENGTH: usize = 8;
 
 /// The most time that a call needs beyond the estimate, for scheduling delays.
 const MAX_MARGIN: Duration = Duration::from_millis(50);
-
-/// The shedding pauses after so many times the patience. The pause lasts until so many calls were served, too.
-const ROUNDS: u32 = 16;
-
-/// Among calls with a priority it pauses at most so often, because their callees disagree around a pause.
-const RANKED_SHEDDING: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Wait {
@@ -96,49 +85,6 @@ pub(super) struct Queue<W> {
     pub(super) newest_large: Option<Wait>,
     load: Load,
     pub(super) brake: Brake,
-}
-
-enum Load {
-    Normal,
-    /// A call has missed its deadline by waiting. Those from `first_later` on have joined afterwards. `missed`
-    /// adds up each [`Miss`]. `length` is that of the queue at the first miss.
-    Suspect {
-        first_later: u64,
-        length: usize,
-        served: u64,
-        missed: u64,
-    },
-    Overloaded {
-        last_served: Instant,
-        phase: Phase,
-        since: Instant,
-        /// The longest budget of a call that has missed its deadline.
-        missed_budget: Duration,
-    },
-}
-
-impl Load {
-    /// `late` is the call that has shown it.
-    fn overloaded(late: Wait, now: Instant) -> Self {
-        let (phase, missed_budget) = (Phase::Shedding, late.budget());
-        Self::Overloaded { last_served: now, phase, since: now, missed_budget }
-    }
-}
-
-/// One miss alone proves nothing.
-fn are_many(missed: u64, served: u64) -> bool {
-    missed > served.max(Miss::Shed as u64)
-}
-
-#[derive(Clone, Copy)]
-enum Phase {
-    Shedding,
-    /// The calls that were shed last may still come back.
-    Settling,
-    Measuring {
-        arrived: u32,
-        served: u32,
-    },
 }
 
 impl<W> Default for Queue<W> {
@@ -231,23 +177,10 @@ impl<W> Queue<W> {
         self.in_flight == 0 && self.waiting.is_empty()
     }
 
-    fn is_overloaded(&self) -> bool {
-        matches!(self.load, Load::Overloaded { .. })
-    }
-
     /// `ticket` must be greater than all before it.
     pub(super) fn push(&mut self, ticket: u64, wait: Wait, waiter: W, shed: &mut Vec<W>) {
         debug_assert!(ticket >= self.next_ticket, "tickets count up");
-        let has_recovered = match self.load {
-            Load::Overloaded { last_served, .. } => last_served + self.patience() <= wait.since,
-            _ => true,
-        };
-        if self.waiting.is_empty() && has_recovered {
-            self.load = Load::Normal;
-        }
-        if let Load::Overloaded { phase: Phase::Measuring { arrived, .. }, .. } = &mut self.load {
-            *arrived += 1;
-        }
+        self.load.on_arrival(self.len(), self.patience(), wait.since);
         self.waiting.insert(ticket, (wait, waiter));
         self.by_range.insert((range_of(wait.budget()), ticket));
         self.ranked.extend(wait.priority.map(|priority| (priority, ticket)));
@@ -269,7 +202,7 @@ impl<W> Queue<W> {
         if self.waiting.is_empty() {
             self.brake.on_empty_queue(self.in_flight, now);
         }
-        if self.is_idle() && !self.is_overloaded() {
+        if self.is_idle() && !self.load.is_overloaded() {
             self.estimates.clear();
         }
     }
@@ -277,7 +210,7 @@ impl<W> Queue<W> {
     /// The waiter has stopped waiting by itself.
     pub(super) fn leave(&mut self, ticket: u64, now: Instant) -> Option<W> {
         let (wait, waiter) = self.remove(ticket)?;
-        if self.is_overloaded() && wait.deadline.is_some_and(|deadline| now >= deadline) {
+        if self.load.is_overloaded() && wait.deadline.is_some_and(|deadline| now >= deadline) {
             self.on_miss(Miss::Shed, ticket, wait, now);
         }
         Some(waiter)
@@ -295,7 +228,7 @@ impl<W> Queue<W> {
     }
 
     fn next_in_line(&self) -> Option<u64> {
-        if !self.is_overloaded() {
+        if !self.load.is_overloaded() {
             let next_range =
                 |(range, _): &&(u32, u64)| self.by_range.range((range + 1, 0)..).next();
             let heads = successors(self.by_range.first(), next_range);
@@ -313,7 +246,7 @@ impl<W> Queue<W> {
         loop {
             let mut ticket = self.next_in_line()?;
             let (first, _) = self.waiting[&ticket];
-            if self.is_normal()
+            if self.load.is_normal()
                 && !self.fits(first, now)
                 && self.may_fit(first, now)
                 && self.newest_fits(now)
@@ -325,40 +258,13 @@ impl<W> Queue<W> {
             // Shedding helps only if a later call fits. Otherwise one call tries, because calls differ.
             if fits || (!self.newest_fits(now) && self.may_fit(wait, now)) {
                 self.probe = (!fits).then_some(ticket);
-                if self.stands(ticket, wait, now) {
-                    self.load = Load::overloaded(wait, now);
-                }
-                match &mut self.load {
-                    Load::Normal => {}
-                    Load::Suspect { served, .. } => *served += 1,
-                    Load::Overloaded { last_served, phase, .. } => {
-                        *last_served = now;
-                        if let Phase::Measuring { served, .. } = phase {
-                            *served += 1;
-                        }
-                    }
-                }
+                self.load.on_served(ticket, wait, self.len(), now);
                 *self.served.entry(range_of(wait.budget())).or_default() += 1;
                 return Some((ticket, wait, waiter));
             }
             shed.push(waiter);
             self.on_miss(Miss::Shed, ticket, wait, now);
         }
-    }
-
-    /// Whether a call that is served in time shows an overload nonetheless. Its caller may be holding back the excess, and
-    /// sending only fresh calls.
-    fn stands(&self, ticket: u64, wait: Wait, now: Instant) -> bool {
-        let Load::Suspect { first_later, length, served, missed } = self.load else { return false };
-        ticket >= first_later
-            && are_many(missed, served)
-            && self.waiting.len() >= length - length / 8
-            && now - wait.since > wait.budget() / 2
-    }
-
-    /// Whether no call has missed its deadline by waiting.
-    fn is_normal(&self) -> bool {
-        matches!(self.load, Load::Normal)
     }
 
     fn newest_fits(&self, now: Instant) -> bool {
@@ -368,8 +274,9 @@ impl<W> Queue<W> {
     /// Whether a call has much of its time left, or enough for a quick call. Calls that had all started before it came may have
     /// sat through one outage together, so they do not show how quick a call can be.
     fn may_fit(&self, wait: Wait, now: Instant) -> bool {
-        let estimate =
-            self.estimate(wait).filter(|_| self.sampled > Some(wait.since) || !self.is_normal());
+        let estimate = self
+            .estimate(wait)
+            .filter(|_| self.sampled > Some(wait.since) || !self.load.is_normal());
         let quick = estimate.map_or(Duration::ZERO, |time| 2 * time.least);
         wait.has_much_time(now)
             || wait.deadline.is_some_and(|deadline| deadline - now >= quick + MAX_MARGIN)
@@ -414,23 +321,7 @@ impl<W> Queue<W> {
 
     /// A call that has waited got no response.
     pub(super) fn on_miss(&mut self, miss: Miss, ticket: u64, wait: Wait, now: Instant) {
-        let weight = miss as u64;
-        self.load = match self.load {
-            Load::Overloaded { last_served, phase, since, missed_budget } => {
-                let missed_budget = missed_budget.max(wait.budget());
-                Load::Overloaded { last_served, phase, since, missed_budget }
-            }
-            Load::Suspect { first_later, length, served, missed } if ticket < first_later => {
-                Load::Suspect { first_later, length, served, missed: missed + weight }
-            }
-            Load::Suspect { served, missed, .. } if are_many(missed, served) => {
-                Load::overloaded(wait, now)
-            }
-            _ => {
-                let (first_later, length) = (self.next_ticket, self.waiting.len());
-                Load::Suspect { first_later, length, served: 0, missed: weight }
-            }
-        };
+        self.load.on_miss(miss, (ticket, wait), self.len(), self.next_ticket, now);
     }
 
     /// Once calls miss their deadline, an estimate of other calls is better than none.
@@ -444,7 +335,7 @@ impl<W> Queue<W> {
     /// How long nearly all such calls take. Once calls miss their deadline, a permit is better spent on one with time to spare.
     fn needed(&self, wait: Wait) -> Duration {
         let most = self.estimate(wait).map_or(Duration::ZERO, Estimate::most);
-        if self.is_normal() { most } else { most + most / 8 }
+        if self.load.is_normal() { most } else { most + most / 8 }
     }
 
     /// In this time each permit comes free once. A call that has got none of them will not get one later.
@@ -453,37 +344,14 @@ impl<W> Queue<W> {
         (longest + longest / 8).max(MIN_PATIENCE)
     }
 
-    fn advance_phase(&mut self, now: Instant) {
-        let Some(oldest) = self.oldest().filter(|_| self.is_overloaded()) else { return };
-        let patience = self.patience();
-        let shedding =
-            (ROUNDS * patience).max(oldest.priority.map_or(Duration::ZERO, |_| RANKED_SHEDDING));
-        let Load::Overloaded { phase, since, .. } = &mut self.load else { return };
-        let lasted = now - *since;
-        *phase = match *phase {
-            Phase::Shedding if lasted >= shedding => Phase::Settling,
-            Phase::Settling if lasted >= patience => Phase::Measuring { arrived: 0, served: 0 },
-            Phase::Measuring { arrived, served: served @ ROUNDS.. }
-                if lasted >= patience.max(oldest.horizon()) =>
-            {
-                if arrived <= served + 1 {
-                    self.load = Load::Normal;
-                    return;
-                }
-                Phase::Shedding
-            }
-            _ => return,
-        };
-        *since = now;
-    }
-
     fn shed_overtaken(&mut self, now: Instant, shed: &mut Vec<W>) {
-        self.advance_phase(now);
-        while let Load::Overloaded { phase: Phase::Shedding, missed_budget, .. } = self.load
-            && self.waiting.len() > MIN_LENGTH
+        let Some(oldest) = self.oldest().filter(|_| self.load.is_overloaded()) else { return };
+        let patience = self.patience();
+        self.load.advance_phase(oldest, patience, now);
+        while self.waiting.len() > MIN_LENGTH
             && let Some((&ticket, &(oldest, _))) = self.waiting.first_key_value()
-            && oldest.budget() / 2 <= missed_budget
-            && now - oldest.since >= self.patience().max(oldest.horizon())
+            && self.load.sheds_early(oldest)
+            && now - oldest.since >= patience.max(oldest.horizon())
         {
             shed.extend(self.remove(ticket).map(|(_, waiter)| waiter));
         }

@@ -174,14 +174,14 @@ fn a_burst_that_is_too_long_is_no_overload() {
     let mut bench = Bench::with_estimate(10);
     bench.push_many(200, 1000);
     bench.run(1500, 0);
-    assert!(bench.shed.len() >= 100 && !bench.queue.is_overloaded());
+    assert!(bench.shed.len() >= 100 && !bench.queue.load.is_overloaded());
 }
 
 #[test]
 fn a_queue_that_stands_is_overloaded_and_serves_the_newest_call() {
     let mut bench = Bench::with_estimate(10);
     bench.run(3000, 2);
-    assert!(bench.queue.is_overloaded());
+    assert!(bench.queue.load.is_overloaded());
     let newest = bench.push(1000);
     assert_eq!(bench.pop(), Some(newest));
 }
@@ -199,7 +199,7 @@ fn a_few_cancelled_calls_are_no_overload_but_many_are() {
         // This one joins after the first miss, and is cancelled last.
         bench.push(1000);
         (0..cancellations).for_each(|_| cancel_next(&mut bench));
-        bench.queue.is_overloaded()
+        bench.queue.load.is_overloaded()
     };
     assert!(!is_overloaded_after(4) && is_overloaded_after(5));
 }
@@ -234,7 +234,7 @@ fn an_overload_ends_when_the_queue_has_been_empty_for_its_patience() {
     let is_overloaded_at = |time| {
         let mut bench = Bench::overloaded();
         bench.at(time).push(1000);
-        bench.queue.is_overloaded()
+        bench.queue.load.is_overloaded()
     };
     assert!(is_overloaded_at(110) && !is_overloaded_at(120));
 }
@@ -246,7 +246,7 @@ fn an_overload_ends_if_the_queue_does_not_grow_while_the_shedding_pauses() {
         bench.queue.load = Load::overloaded(bench.wait(Some(1000), None), bench.now);
         bench.push_many(5, 1000);
         bench.run(2500, arriving);
-        bench.queue.is_overloaded()
+        bench.queue.load.is_overloaded()
     };
     assert!(!is_overloaded_with(1) && is_overloaded_with(2));
 }
