@@ -3,11 +3,16 @@
 use std::future::pending;
 use std::time::Duration;
 
-use cluster_quic::Method;
+use cluster_quic::{ClusterTransport, Feed, Method};
 use futures_util::future::join_all;
+use futures_util::stream;
 use kit::Log;
+use serde_bytes::ByteBuf;
+use tokio::time::sleep;
 
 use crate::node::in_process;
+
+const SECOND: Duration = Duration::from_secs(1);
 
 #[tokio::test(start_paused = true)]
 async fn both_nodes_say_why_calls_are_shed_and_do_not_flood_the_log() {
@@ -30,4 +35,43 @@ async fn both_nodes_say_why_calls_are_shed_and_do_not_flood_the_log() {
         let whom = format!("peer={peer} method=\"kv/put\" limit=MaxConcurrency");
         assert!(lines[0].contains(&whom) && lines[0].contains(numbers), "{}", lines[0]);
     }
+}
+
+/// Checks that the log has each decision, and that its first line names the `peer` and has the numbers.
+fn assert_explains(log: &Log, peer: &ClusterTransport, decisions: &[(&str, &str)]) {
+    let (text, peer) = (log.text(), peer.address().to_string());
+    for (decision, numbers) in decisions {
+        let line = text.lines().find(|line| line.contains(decision));
+        let line = line.unwrap_or_else(|| panic!("no line says `{decision}`: {text}"));
+        assert!(line.contains(&peer) && line.contains(numbers), "{line}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_says_why_its_calls_wait() {
+    const GET: Method<(), ()> = Method::new("kv/get");
+    let (log, _guard) = Log::begin(tracing::Level::DEBUG);
+    let [caller, callee] = in_process(|config| config.max_calls(1));
+    GET.serve(&callee, async |_, ()| {
+        sleep(SECOND).await;
+        Ok(())
+    })
+    .unwrap();
+    join_all((0..3).map(|_| GET.call(&caller, callee.address(), &()))).await;
+    assert_explains(&log, &callee, &[("has waited for a permit", "1 of 1 permits in use")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_says_what_it_does_for_lack_of_memory() {
+    const ROWS: Feed<(), ByteBuf> = Feed::new("rows");
+    let (log, _guard) = Log::begin(tracing::Level::DEBUG);
+    let [subscriber, server] = in_process(|config| config.total_memory(256 << 20));
+    ROWS.serve(&server, async |_, ()| Ok(stream::repeat_with(|| vec![0; 8 << 20].into()))).unwrap();
+    let subscribe = |_| ROWS.subscribe(&subscriber, server.address(), &());
+    let _stalled = join_all((0..40).map(subscribe)).await;
+    sleep(SECOND).await;
+    let _refused = join_all((0..1000).map(subscribe)).await;
+    let numbers = "of 268435456";
+    let decisions = ["pausing a feed until it is read", "refusing a stream for lack of memory"];
+    assert_explains(&log, &subscriber, &decisions.map(|decision| (decision, numbers)));
 }
