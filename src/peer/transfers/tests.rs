@@ -1,5 +1,7 @@
 //! One test for each rule of the [`Judge`], and of the reports that it gets.
 
+use futures_util::FutureExt;
+
 use super::*;
 
 const MB: f64 = 1e6;
@@ -127,6 +129,15 @@ fn a_burst_is_served_to_its_end_but_a_lasting_excess_needs_time_to_spare() {
     assert_eq!(link.judge.time_to_start(began, budget), Duration::from_secs(4));
 }
 
+#[test]
+fn a_message_needs_more_time_to_spare_when_the_turns_have_grown() {
+    let (mut link, budget) = (Link::saturated(), Duration::from_secs(8));
+    let began = link.now;
+    link.period(100, 20.0, true);
+    link.judge.time_to_start(began + Duration::from_secs(3), budget);
+    assert_eq!(link.judge.time_to_start(began, budget), Duration::from_millis(4500));
+}
+
 /// A message of 100 bytes with 8 s. After `elapsed_secs` it reports that the missing bytes have fallen from `before` to `missing`.
 async fn reported(elapsed_secs: f64, before: usize, missing: usize) -> Transfer {
     let (all, budget) = (Arc::new(Transfers::default()), Duration::from_secs(8));
@@ -173,4 +184,37 @@ async fn no_turn_is_needed_once_the_slow_messages_have_stopped_moving() {
     assert!(transfer.needs_turn());
     tokio::time::advance(2 * PERIOD).await;
     assert!(!transfer.needs_turn());
+}
+
+/// A late message for which no turn is free.
+async fn without_turn(elapsed_secs: f64) -> Transfer {
+    let transfer = reported(elapsed_secs, 100, 90).await;
+    transfer.all.judge.lock().limit = Link::saturated().judge.limit;
+    transfer
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flow_stays_late_while_it_waits_for_a_turn() {
+    let transfer = without_turn(4.0).await;
+    let mut waiting = pin!(transfer.turn(90));
+    assert_eq!(waiting.as_mut().now_or_never(), None);
+    tokio::time::advance(REPORT_INTERVAL).await;
+    transfer.report(transfer.began, 90, 90);
+    assert_eq!(transfer.all.judge.lock().late[&transfer.flow], after(LINGER));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_that_has_mostly_arrived_is_shed_later() {
+    let transfer = without_turn(7.5).await;
+    assert_eq!(transfer.turn(100).now_or_never(), Some(None));
+    assert_eq!(transfer.turn(10).now_or_never(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_young_message_of_a_late_flow_counts() {
+    let late = reported(4.0, 100, 90).await;
+    late.all.judge.lock().busy_at = None;
+    let young = late.all.begin(late.flow, 100, after(Duration::from_secs(8)));
+    young.report(young.began, 100, 90);
+    assert!(late.all.judge.lock().busy_at.is_some());
 }

@@ -251,6 +251,123 @@ fn an_overload_ends_if_the_queue_does_not_grow_while_the_shedding_pauses() {
     assert!(!is_overloaded_with(1) && is_overloaded_with(2));
 }
 
+/// Ticket 10 and later ones have joined after the first miss, at which 80 were waiting.
+fn suspect(shed: u64) -> Load {
+    Load::Suspect { first_later: 10, length: 80, served: 0, missed: shed * Miss::Shed as u64 }
+}
+
+#[test]
+fn a_later_call_that_has_waited_long_shows_an_overload_unless_the_queue_shrinks() {
+    let shows_overload = |shed, ticket, waiting, waited| {
+        let (bench, mut load) = (Bench::new(), suspect(shed));
+        load.on_served(ticket, bench.wait(Some(1000), None), waiting, bench.now + ms(waited));
+        load.is_overloaded()
+    };
+    assert!(shows_overload(2, 10, 70, 600));
+    assert!(!shows_overload(1, 10, 70, 600), "one miss");
+    assert!(!shows_overload(2, 9, 70, 600), "a call of the same burst");
+    assert!(!shows_overload(2, 10, 69, 600), "the queue shrinks");
+    assert!(!shows_overload(2, 10, 70, 400), "a short wait");
+}
+
+/// When the shedding pauses, when the queue is measured, and when it is found not to grow. The patience is 100 ms.
+fn ends_of_phases(priority: Option<u16>) -> Vec<u64> {
+    let bench = Bench::new();
+    let oldest = bench.wait(Some(1000), priority);
+    let mut load = Load::overloaded(oldest, bench.now);
+    let phase = |load: &Load| match load {
+        Load::Overloaded { phase, .. } => Some(std::mem::discriminant(phase)),
+        _ => None,
+    };
+    let ends_phase = |time: &u64| {
+        let (before, now) = (phase(&load), bench.now + ms(*time));
+        load.on_served(1, oldest, 0, now);
+        load.advance_phase(oldest, ms(100), now);
+        phase(&load) != before
+    };
+    (1..6000).filter(ends_phase).collect()
+}
+
+#[test]
+fn the_shedding_pauses_less_often_and_for_longer_among_calls_with_a_priority() {
+    assert_eq!(ends_of_phases(None), [1600, 1700, 1800]);
+    assert_eq!(ends_of_phases(Some(1)), [5000, 5100, 5600]);
+}
+
+#[test]
+fn an_overtaken_call_is_kept_for_100_ms_at_least_and_with_a_priority_for_half_of_its_time() {
+    let is_shed = |priority, time| {
+        let mut bench = Bench::with_estimate(1);
+        bench.queue.load = Load::overloaded(bench.wait(Some(1000), None), bench.now);
+        (0..20).for_each(|_| _ = bench.push_wait(bench.wait(Some(1000), priority)));
+        bench.at(time).push(1000);
+        !bench.shed.is_empty()
+    };
+    assert!(!is_shed(None, 99) && is_shed(None, 100));
+    assert!(!is_shed(Some(1), 499) && is_shed(Some(1), 500));
+}
+
+#[test]
+fn a_late_call_may_fit_with_much_time_left_or_while_only_older_calls_were_slow() {
+    let mut bench = Bench::with_estimate(900);
+    let (wait, began) = (bench.wait(Some(1000), None), bench.began);
+    assert!(bench.queue.may_fit(wait, began + ms(800)), "they may have sat through an outage");
+    bench.queue.on_success(None, ms(1000), ms(700), began + ms(710));
+    assert!(bench.queue.may_fit(wait, began + ms(750)));
+    assert!(!bench.queue.may_fit(wait, began + ms(800)));
+}
+
+#[test]
+fn a_call_needs_a_margin_and_more_once_calls_have_missed_their_deadline() {
+    let mut bench = Bench::with_estimate(100);
+    let (wait, began) = (bench.wait(Some(1000), None), bench.began);
+    let last_fit = |queue: &Queue<_>| (0..1000).rfind(|time| queue.fits(wait, began + ms(*time)));
+    assert_eq!(last_fit(&bench.queue), Some(850));
+    bench.queue.load = suspect(1);
+    assert_eq!(last_fit(&bench.queue), Some(837));
+}
+
+#[test]
+fn the_estimate_of_other_time_limits_counts_once_calls_have_missed_their_deadline() {
+    let mut bench = Bench::with_estimate(100);
+    let patient = bench.wait(Some(60_000), None);
+    assert!(bench.queue.estimate(patient).is_none());
+    bench.queue.load = suspect(1);
+    assert!(bench.queue.estimate(patient).is_some());
+}
+
+#[test]
+fn an_overloaded_queue_that_is_idle_by_chance_keeps_its_estimate() {
+    let mut bench = Bench::overloaded();
+    bench.queue.release(None, bench.now);
+    assert_eq!(bench.queue.estimates.longest(), ms(100));
+}
+
+#[test]
+fn patient_calls_are_shed_early_once_one_of_them_has_timed_out() {
+    let mut bench = Bench::overloaded();
+    let (patient, ticket) = (bench.wait(Some(10_000), None), bench.push(10_000));
+    assert!(!bench.queue.load.sheds_early(patient));
+    bench.queue.leave(ticket, bench.began + ms(10_000));
+    assert!(bench.queue.load.sheds_early(patient));
+}
+
+#[test]
+fn a_new_call_or_a_lower_estimate_ends_the_wait_for_the_call_that_tests_it() {
+    let arrival: fn(&mut Bench) = |bench| _ = bench.push(1000);
+    let successes: fn(&mut Bench) = |bench| {
+        (0..50).for_each(|_| bench.queue.on_success(None, ms(1000), ms(1), bench.now));
+    };
+    for event in [arrival, successes] {
+        let mut bench = Bench::with_estimate(900);
+        bench.push_many(3, 1000);
+        bench.at(500).pop();
+        assert!(bench.queue.ready_since().is_none());
+        event(&mut bench);
+        assert!(bench.queue.ready_since().is_some());
+    }
+}
+
 #[test]
 fn a_late_large_request_is_shed_only_if_a_later_one_fits() {
     let mut bench = Bench::with_estimate(600);
@@ -286,6 +403,53 @@ fn abandoned_calls_apply_the_brake_if_calls_have_grown_as_slow_as_their_callers_
         bench.queue.is_braked()
     };
     assert!(is_braked(200) && !is_braked(20) && !is_braked(900));
+}
+
+#[test]
+fn abandoned_calls_apply_no_brake_if_calls_were_always_that_slow() {
+    let mut bench = Bench::with_estimate(200);
+    bench.queue.in_flight = 9;
+    (0..5).for_each(|_| bench.queue.on_abandoned(ms(1000), bench.now, 8, bench.now + ms(200)));
+    assert!(!bench.queue.is_braked());
+}
+
+/// Applies the brake, and lets one call miss its deadline under it. Returns whether that has lifted the brake.
+fn is_lifted_by_one_round(brake: &mut Brake, now: &mut Instant) -> bool {
+    let began = std::mem::replace(now, *now + ms(1000));
+    brake.apply(8, began);
+    brake.on_deadline_passed(began, *now);
+    brake.limit().is_none()
+}
+
+#[test]
+fn calls_that_began_under_the_brake_do_not_apply_it_again() {
+    let (mut brake, mut now) = (Brake::default(), Instant::now());
+    assert!(is_lifted_by_one_round(&mut brake, &mut now));
+    (0..5).for_each(|_| brake.on_miss(8, now - ms(1), now));
+    assert_eq!(brake.limit(), None);
+    (0..5).for_each(|_| brake.on_miss(8, now, now));
+    assert_eq!(brake.limit(), Some(8));
+}
+
+#[test]
+fn a_brake_is_not_on_trial_if_calls_were_served_up_to_a_miss_and_no_pause_has_followed() {
+    let is_on_trial = |pauses| {
+        let (mut brake, began) = (Brake::default(), Instant::now());
+        let mut now = began + ms(1000);
+        brake.on_success(began + ms(900));
+        brake.on_deadline_passed(began, now);
+        brake.on_empty_queue(if pauses { 0 } else { 1 }, now);
+        is_lifted_by_one_round(&mut brake, &mut now)
+    };
+    assert!(!is_on_trial(false) && is_on_trial(true));
+}
+
+#[test]
+fn a_success_makes_the_next_trial_short_again() {
+    let (mut brake, mut now) = (Brake::default(), Instant::now());
+    assert!((0..2).all(|_| is_lifted_by_one_round(&mut brake, &mut now)));
+    brake.on_success(now);
+    assert!(is_lifted_by_one_round(&mut brake, &mut now));
 }
 
 #[test]

@@ -1,10 +1,15 @@
 //! One test for each rule of the [`Throttle`].
 
+use std::task::{Context, Poll};
+
 use tokio::time::timeout;
 
 use super::*;
+use crate::backend::Traffic;
 use crate::peer::Peer;
+use crate::peer::permits::{Pool, Sizes};
 use crate::util::tasks::after;
+use crate::wire::call::{put_copied, response};
 use crate::{ClusterTransport, Config, InProcessNetwork};
 
 const MIB: u64 = 1 << 20;
@@ -130,4 +135,83 @@ async fn a_nearly_full_account_pauses_only_ordinary_handlers_with_unsent_respons
     assert!(is_paused(ordinary));
     assert!(!is_paused(Throttle { tier: Tier::Reserved, ..ordinary }));
     assert!(!is_paused(method.throttle(&method.other_caller)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_waits_for_memory_counts_as_a_large_message() {
+    let method = Method::new();
+    let (unsent, throttle) = (method.leave_unsent(200), method.throttle(&method.caller));
+    let admitted = throttle.admit(admission(&method.caller), None);
+    let (admitted, ()) = tokio::join!(biased; admitted, async { drop(unsent) });
+    assert!(admitted.ok().unwrap().transfer.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_in_the_queue_of_the_method_s_limit_holds_no_memory() {
+    let (method, limit) = (Method::new(), MethodLimit::new(1));
+    let (_unsent, throttle) = (method.leave_unsent(90), method.throttle(&method.caller));
+    let _running = throttle.admit(admission(&method.caller), Some(&limit)).await;
+    let used = method.caller.0.memory.account.used();
+    let mut waiting = pin!(throttle.admit(admission(&method.caller), Some(&limit)));
+    assert!(waiting.as_mut().now_or_never().is_none());
+    assert_eq!(method.caller.0.memory.account.used(), used);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_response_that_goes_on_without_a_turn_takes_one() {
+    let method = Method::new();
+    let mut transfer = method.throttle(&method.caller).transfer(after(TIME_LIMIT));
+    transfer.len = 1000;
+    let began = Instant::now();
+    let missing = || 1000 - began.elapsed().as_millis() as usize / 100;
+    let slow = sleep(Duration::from_secs(3)).map(Ok::<_, Infallible>);
+    let Ok(()) = transfer.watch(missing, slow).await;
+    assert!(transfer.needs_turn());
+    claiming_turn(&transfer, sleep(REPORT_INTERVAL)).await;
+    assert!(!transfer.needs_turn());
+}
+
+/// Counts its writes.
+struct Writes(usize);
+
+impl SendHalf for Writes {
+    fn set_traffic(&mut self, _: Traffic) {}
+
+    fn poll_capacity(&mut self, _: &mut Context<'_>) -> Poll<Result<usize, BidiError>> {
+        Poll::Ready(Ok(usize::MAX))
+    }
+
+    fn poll_write(
+        &mut self,
+        _: &mut Context<'_>,
+        bytes: &mut Bytes,
+    ) -> Poll<Result<(), BidiError>> {
+        bytes.clear();
+        self.0 += 1;
+        Poll::Ready(Ok(()))
+    }
+
+    fn finish(&mut self) {}
+
+    fn poll_done(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BidiError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn reset(&mut self, _: u64) {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_response_shows_its_progress_in_pieces_unless_it_is_raft_s() {
+    let method = Method::new();
+    let permit = Pool::new(Sizes::exactly(1)).acquire(Tier::OUTERMOST).await;
+    let writes = async |tier| {
+        let throttle = Throttle { tier, ..method.throttle(&method.caller) };
+        let message = response(|buf| put_copied(&[0; 2 * CHUNK], buf)).unwrap();
+        let held = throttle.reserve(message, &permit, Clearance::default(), after(TIME_LIMIT));
+        let mut writes = Writes(0);
+        send_response(&mut writes, held.await, None, &method.caller.0.node).await.unwrap();
+        writes.0
+    };
+    assert!(writes(Tier::OUTERMOST).await >= MIN_PIECES);
+    assert!(writes(Tier::Reserved).await < MIN_PIECES);
 }
