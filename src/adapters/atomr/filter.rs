@@ -265,9 +265,11 @@ impl Ledger {
                 self.is_taken_for_leaver = true;
                 return false;
             }
-            let entry =
-                Entry { member: member.clone(), incarnation: incarnations.remove(&member.address) };
-            self.admits_departure(transport, entry)
+            // A member that this node does not list yet may leave too. Without an incarnation in the response, it would take
+            // its entry for that of a previous process, and correct it.
+            let of_sender = || incarnation_of(transport, from).filter(|_| member.address == *from);
+            let incarnation = incarnations.remove(&member.address).or_else(of_sender);
+            self.admits_departure(transport, Entry { member: member.clone(), incarnation })
         });
         for (address, incarnation) in incarnations {
             if let Some(listed) = self.listed.get(&address).filter(|_| is_lost(transport, &address))

@@ -30,3 +30,26 @@ fn numeric_ipv6_converts_but_atomr_cannot_read_it() {
     // This is a limit of atomr. When this assertion fails, the warnings about IPv6 in docs/ can go.
     assert_eq!(AtomrAddress::parse(&theirs.to_string()), None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_member_that_leaves_before_it_is_listed_has_its_incarnation_named() {
+    use atomr_cluster::MembershipState;
+
+    use crate::{Config, InProcessNetwork, gossip_inbox};
+
+    let (network, config) = (InProcessNetwork::new(), Config::builder("sys").build().unwrap());
+    let [leaver, member] = ["a", "b"]
+        .map(|host| ClusterTransport::in_process(config.clone(), &network, host).unwrap());
+    let (inbox, mut received) = gossip_inbox::<GossipPdu>(8);
+    member.on_gossip(inbox).unwrap();
+    let address = AtomrAddress::from(leaver.address());
+    let exiting = Member::new(address.clone(), vec![]).copy_with_status(MemberStatus::Exiting);
+    leaver.send_gossip(member.address(), &notices::own_entry(exiting.clone())).unwrap();
+    received.recv().await.unwrap();
+
+    let state = MembershipState { members: vec![exiting], ..MembershipState::new() };
+    let mut list = GossipPdu::Envelope { from: String::new(), version: Default::default(), state };
+    filter::on_send(&member, &address, &mut list);
+    let GossipPdu::Envelope { state, .. } = &mut list else { unreachable!() };
+    assert_eq!(notices::take_incarnations(state).get(&address), Some(&leaver.incarnation()));
+}
