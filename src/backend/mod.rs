@@ -209,8 +209,8 @@ pub(crate) trait BackendLink: Clone + Send + Sync + 'static {
         None
     }
 
-    /// Waits until the link sends a packet, which it also does for each that arrives. A backend without packets returns at once. Only
-    /// one task may wait. Cancel-safe.
+    /// Waits until the link sends a packet, which it also does for each that arrives, or until [`Echo::handshakes`] changes. A
+    /// backend without packets returns at once. Only one task may wait. Cancel-safe.
     fn activity(&self) -> impl Future<Output = ()> + Send {
         std::future::ready(())
     }

@@ -33,7 +33,6 @@ mod windows;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use quinn::{
@@ -173,7 +172,7 @@ impl QuicBackend {
             ports: Arc::downgrade(&ports),
             rejections,
             tcp: listener.map(|tcp| OverTcp::start(config, (tcp, bound), server.clone())),
-            handshakes: [const { AtomicU32::new(0) }; 256],
+            handshakes: std::array::from_fn(|_| Default::default()),
             resolver: Resolver::new(config.hosts.clone()),
             present: Present::new(identity, &config.policy),
             dial_starts: Semaphore::new(STARTS_AT_ONCE),

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Weak};
 
 use quinn::TransportConfig;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 use super::congestion::Factory;
 use super::large::Policy;
@@ -32,13 +32,20 @@ pub(super) struct Common {
     /// `None` if the setting is off.
     pub(super) tcp: Option<OverTcp>,
     /// Counts accepted handshakes, by the last byte of their certificate's signature. A collision costs a probe.
-    pub(super) handshakes: [AtomicU32; 256],
+    pub(super) handshakes: [Handshakes; 256],
     pub(super) resolver: Resolver,
     pub(super) present: Arc<Present>,
     /// A dial holds a permit while it starts its handshake, and not while it waits for the peer.
     pub(super) dial_starts: Semaphore,
     #[cfg(feature = "qlog")]
     pub(super) qlog: Option<super::qlog::Qlog>,
+}
+
+/// The handshakes that this node has accepted from some peers.
+#[derive(Default)]
+pub(super) struct Handshakes {
+    pub(super) count: AtomicU32,
+    pub(super) changed: Notify,
 }
 
 impl Common {

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use quinn::crypto::rustls::HandshakeData;
@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::bidi::QuicMonitor;
 use super::closed_port;
-use super::common::Common;
+use super::common::{Common, Handshakes};
 use super::flow::{FlowTask, Receiver, Sender};
 use super::lane::{Parent, QuicReader, QuicWriter, READ_BATCH};
 use super::large;
@@ -110,7 +110,8 @@ impl QuicLink {
         self.identity = certificate.map(PeerIdentity::read).map(Arc::new);
         self.apply_policy()?;
         if self.peer == ShownBy::Dialler {
-            self.handshakes().fetch_add(1, Ordering::Relaxed);
+            self.handshakes().count.fetch_add(1, Ordering::Relaxed);
+            self.handshakes().changed.notify_waiters();
         }
         Ok(self)
     }
@@ -134,7 +135,7 @@ impl QuicLink {
         Ok(())
     }
 
-    fn handshakes(&self) -> &AtomicU32 {
+    fn handshakes(&self) -> &Handshakes {
         &self.common.handshakes[usize::from(self.bucket)]
     }
 
@@ -335,7 +336,7 @@ impl BackendLink for QuicLink {
 
     fn echo(&self) -> Echo {
         let dialled = self.peer == ShownBy::Acceptor;
-        let handshakes = if dialled { self.handshakes().load(Ordering::Relaxed) } else { 0 };
+        let handshakes = if dialled { self.handshakes().count.load(Ordering::Relaxed) } else { 0 };
         let (stats, echo) = (self.connection.stats(), self.path.echo());
         let (lost_packets, lost_bytes) = (stats.path.lost_packets, stats.path.lost_bytes);
         let sizes = Sizes { lost_packets, lost_bytes, ..echo.sizes };
@@ -352,7 +353,11 @@ impl BackendLink for QuicLink {
     }
 
     async fn activity(&self) {
-        self.path.next_packet().await;
+        tokio::select! {
+            biased;
+            () = self.path.next_packet() => {}
+            () = self.handshakes().changed.notified(), if self.peer == ShownBy::Acceptor => {}
+        }
     }
 
     async fn rejection(&self) {

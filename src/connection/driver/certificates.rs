@@ -5,7 +5,7 @@ use tracing::debug;
 
 use super::Driver;
 use crate::backend::{Backend, BackendLink};
-use crate::config::{Config, OnExpiry};
+use crate::config::OnExpiry;
 use crate::connection::association::{Input, LinkId};
 use crate::connection::link_tasks::LinkTasks;
 use crate::error::AssociationError;
@@ -19,14 +19,6 @@ pub(super) struct Certificates {
     judged: Option<(LinkId, u64)>,
     /// Set while the node's CA bundle does not trust that certificate.
     distrust: Option<Distrust>,
-}
-
-impl Certificates {
-    /// Whether the peer's certificate may expire before a live connection's next packet.
-    pub(super) fn expire_soon(&self, config: &Config) -> bool {
-        let soon = config.wall_clock.now() + config.idle_timeout;
-        self.warnings.certificate().is_some_and(|certificate| certificate.not_after < soon)
-    }
 }
 
 struct Distrust {

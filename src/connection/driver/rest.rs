@@ -1,6 +1,7 @@
 //! Lets the driver of an idle connection skip its ticks, which would cost a node with many peers more than the keep-alives do.
 //!
-//! Whatever needs a tick begins with a packet: a message in either direction, or the keep-alive that finds a failure.
+//! Whatever needs a tick begins with a packet: a message in either direction, the keep-alive that finds a failure, or the handshake of a
+//! peer that has found one.
 
 use std::future::pending;
 
@@ -26,7 +27,7 @@ impl<B: Backend> Driver<B> {
         // The next packet comes within `idle_timeout`.
         let unused_for = self.activity.at.elapsed() + config.idle_timeout;
         let has_deadlines = config.idle_release.is_some_and(|limit| unused_for >= limit)
-            || config.on_expiry == OnExpiry::End && self.certificates.expire_soon(config);
+            || config.on_expiry == OnExpiry::End;
         let is_idle = !has_deadlines
             && self.node.is_running()
             && self.peer.status().unreachable.is_none()
