@@ -29,7 +29,9 @@ use crate::peer::status::Choice;
 use crate::peer::{Peer, PeerCore};
 use crate::telemetry::event::LostReason;
 use crate::transport::{ClusterTransport, WeakTransport, no_peer};
-use crate::util::tasks::{SERDE_UNIT, after, consume_budget, use_budget, wait_for_budget};
+use crate::util::tasks::{
+    SERDE_UNIT, after, consume_budget, use_budget, use_part_of_a_unit, wait_for_budget,
+};
 use crate::wire::FrameError;
 use crate::wire::address::Address;
 use crate::wire::frame::RemoteTellRef;
@@ -134,8 +136,9 @@ impl<T> Topic<T> {
         T: Serialize,
     {
         let max_units = wait_for_budget().await;
+        use_part_of_a_unit();
         let node = node.into();
-        let (peer, mut payload) = (peer(&node, to).inspect_err(|_| use_budget(1))?, buffer());
+        let (peer, mut payload) = (peer(&node, to)?, buffer());
         let work = encode(self.name, &node, message, &mut payload.0)
             .inspect_err(|_| use_budget(max_units))?;
         let units = (work / SERDE_UNIT).min(max_units);

@@ -288,14 +288,14 @@ fn frame_of_kind(kind: &str) -> Vec<u8> {
 
 #[tokio::test(start_paused = true)]
 async fn beside_a_flow_stream_the_hello_also_lists_the_later_extensions() {
-    let hello: [&[u8]; 19] = [
+    let hello: [&[u8]; 20] = [
         &[0; HEADER],
-        b"\0\0\0\x8b\0\x04demo",
+        b"\0\0\0\x8d\0\x04demo",
         b"\x1fakka.quic://demo@127.0.0.1:4400",
         b"\x1fakka.quic://demo@127.0.0.1:4401",
         &[0xfd, 0, 0x9c, 0x14, 0x2e, 0x7c, 0x44, 6, 0], // incarnation
         &[0, 1, 8, 0xfc, 0, 0, 4, 0, 0],                // session, attempt, lanes, window, resume
-        &[13, 1, 0],                                    // thirteen extensions: calls,
+        &[14, 1, 0],                                    // fourteen extensions: calls,
         &[2, 12, 0, 0, 1, 0, 0, 0, 0, 128, 0, 0, 1, 0], // tiers,
         &[3, 0],                                        // probes,
         &[4, 0],                                        // topics,
@@ -307,6 +307,7 @@ async fn beside_a_flow_stream_the_hello_also_lists_the_later_extensions() {
         &[10, 0],                                       // early refusals,
         &[11, 0],                                       // credit,
         &[13, 0],                                       // kept watches,
+        &[14, 0],                                       // demand,
         &[12, 12, 0, 1, 0, 0, 0, 1, 0, 0, 0, 1, 0, 0],  // own streams
     ];
     let stage = Stage::new(0, "cluster-quic/1+flow");

@@ -224,6 +224,7 @@ impl Out {
         if !self.writer.may_join(self.batch_len) {
             drop(self.writer.vacancy().await);
         }
+        self.was_idle = self.used == 0;
         // An item that is ready waits for its turn in the stream, because its memory is counted only once it is encoded.
         self.turn = Some(self.node.feed_turns.wait(self.load(), self.batch_len).await);
         if let Some(demand) = &mut self.demand {
