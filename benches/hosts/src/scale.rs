@@ -41,7 +41,16 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     add_table(
         report,
         "Peers that dial one node at once",
-        &["case", "join, s", "failed dials", "CPU s: node", "peers", "idle CPU, %", "RSS, MiB"],
+        &[
+            "case",
+            "join, s",
+            "failed dials",
+            "CPU s: node",
+            "peers",
+            "idle CPU, %",
+            "20 s later",
+            "RSS, MiB",
+        ],
         joins.map(|(name, peers, one_ip)| join(name, peers, one_ip)).collect::<Result<_>>()?,
     );
     let floods = FLOODS.into_iter().filter(|row| selects(options, row.0));
@@ -64,9 +73,11 @@ fn join(name: &str, peers: u32, one_ip: bool) -> Result<Vec<String>> {
     cluster.sample()?;
     cluster.join()?;
     let [node, peers] = cluster.sample()?;
-    // Path MTU discovery ends first.
     cluster.observe(SECOND)?;
     let [idle, _] = cluster.observe(2 * SECOND)?;
+    // Path MTU discovery goes on for about half of this time.
+    cluster.observe(20 * SECOND)?;
+    let [settled, _] = cluster.observe(8 * SECOND)?;
     cluster.gossip()?;
     let [gossiping, _] = cluster.observe(2 * SECOND)?;
     let cells = [
@@ -76,6 +87,7 @@ fn join(name: &str, peers: u32, one_ip: bool) -> Result<Vec<String>> {
         format!("{:.2}", node.cpu),
         format!("{:.2}", peers.cpu),
         utilisation(&idle),
+        utilisation(&settled),
         gossiping.peak_rss_mib.to_string(),
     ];
     Ok([&cells[..], &gossip_cells(gossiping)].concat())
