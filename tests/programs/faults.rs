@@ -43,6 +43,12 @@ fn generated_faults_leave_nothing_behind() {
     over_seeds("generated_faults", 50, check_seed, describe);
 }
 
+/// In process, a handler keeps its sender, and its caller crashes with an unread item.
+#[test]
+fn a_kept_sender_holds_nothing_that_a_crashed_reader_has_left() {
+    check_seed(2279);
+}
+
 fn check_seed(seed: u64) {
     let violations = check(&Phase::draw(seed), &generate::short_program(seed));
     assert!(violations.is_empty(), "{}", violations.join("\n"));

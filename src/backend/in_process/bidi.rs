@@ -57,6 +57,11 @@ struct State {
 }
 
 impl State {
+    fn discard_unread(&mut self) {
+        self.unread.clear();
+        self.set_len(0);
+    }
+
     fn set_len(&mut self, len: usize) {
         self.len = len;
         if let Some(memory) = &mut self.memory {
@@ -80,8 +85,7 @@ impl Pipe {
         self.change(|state| {
             state.reset.get_or_insert(code);
             if !state.keeps_unread {
-                state.unread.clear();
-                state.set_len(0);
+                state.discard_unread();
             }
         });
     }
@@ -265,7 +269,10 @@ impl ReceiveHalf for InProcessReceiveHalf {
             state.keeps_unread = false;
             state.finished && state.unread.is_empty()
         };
-        if self.end.link.reason().is_none() && !read {
+        if self.end.link.reason().is_some() {
+            // The writer's application may keep its half, and with that the pipe.
+            self.arriving.change(State::discard_unread);
+        } else if !read {
             self.arriving.reset(code);
             let _ = self.arriving.end.set(End::Stopped(code));
         }
