@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::Poll;
 
 use cluster_quic::simulation::{Link, Simulation};
-use cluster_quic::{ClusterTransport, Config, Feed, InProcessNetwork, Runtime};
+use cluster_quic::{ClusterTransport, Config, Feed, InProcessNetwork, Runtime, Subscription};
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt, stream};
 use serde::{Deserialize, Serialize, Serializer};
@@ -130,4 +130,30 @@ async fn an_isolated_node_encodes_a_broadcast_in_one_round_of_the_scheduler() {
     }
     let rounds = ENCODED_IN.lock().unwrap();
     assert!(rounds[255] - rounds[0] < 4, "{rounds:?}");
+}
+
+/// The clock is real, because only that counts the time for which the subscriptions wait for their turns.
+#[tokio::test]
+async fn a_busy_server_delivers_the_ready_items_at_its_shutdown() {
+    const BACKLOG: Feed<(), ByteBuf> = Feed::new("backlog");
+    let network = InProcessNetwork::new();
+    let config = Config::builder("test").build().unwrap();
+    let [server, client] = ["a", "b"]
+        .map(|host| ClusterTransport::in_process(config.clone(), &network, host).unwrap());
+    let (start, started) = watch::channel(());
+    BACKLOG
+        .serve_with(&server, started, async |mut started, _, ()| {
+            let items = stream::repeat(vec![0; 1000].into()).take(100);
+            Ok(async move { started.changed().map(|_| items).await }.flatten_stream())
+        })
+        .unwrap();
+    let subscribe = |_| BACKLOG.subscribe(&client, server.address(), &());
+    let read = |feed: Result<Subscription<_>, _>| {
+        tokio::spawn(feed.unwrap().take_while(|item| std::future::ready(item.is_ok())).count())
+    };
+    let readers = Vec::from_iter(join_all((0..2000).map(subscribe)).await.into_iter().map(read));
+    start.send(()).unwrap();
+    let _ = server.shutdown(30 * SECOND).await;
+    let read: usize = join_all(readers).await.into_iter().map(Result::unwrap).sum();
+    assert_eq!(read, 200_000);
 }

@@ -1,5 +1,7 @@
 //! Programs whose streams fill the total still finish, and stop nobody else.
 
+use std::sync::Arc;
+
 use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::tonic::Channel;
 use cluster_quic::{ClusterTransport, Config, Feed, Subscription};
@@ -7,6 +9,7 @@ use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt, stream};
 use interop::{Message, Responses, Test, TestClient, TestServer};
 use serde_bytes::ByteBuf;
+use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -14,6 +17,8 @@ use crate::{MIB, MS, SECOND, zeros};
 
 /// So many items of 1 MiB, after a query of 100 ms. Unread ones stay at the server.
 const ROWS: Feed<usize, ByteBuf> = Feed::new("rows").read_ahead(64 * 1024);
+/// The same, but each item takes a second.
+const SLOW_ROWS: Feed<usize, ByteBuf> = Feed::new("slow-rows").read_ahead(64 * 1024);
 /// An item every 10 ms.
 const TICKS: Feed<(), ()> = Feed::new("ticks");
 
@@ -36,6 +41,11 @@ impl Nodes {
             Ok(stream::repeat_with(|| vec![0; MIB].into()).take(count))
         })
         .unwrap();
+        SLOW_ROWS
+            .serve(&server, async |_, count| {
+                Ok(stream::repeat(SECOND).then(sleep).map(|()| vec![0; MIB].into()).take(count))
+            })
+            .unwrap();
         TICKS.serve(&server, async |_, ()| Ok(stream::repeat(MS(10)).then(sleep))).unwrap();
         Self { _simulation: simulation, server, client, bystander }
     }
@@ -94,6 +104,46 @@ async fn a_small_feed_passes_the_stalled_ones_of_its_subscriber() {
     let _stalled = nodes.rows(230, 3).await;
     let read = timeout(60 * SECOND, ticks.take(500).count()).await;
     assert!(read.is_ok(), "it hangs, and {}", nodes.usage());
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_items_need_no_round_trip_each_beside_stalled_feeds() {
+    const NUMBERS: Feed<(), u32> = Feed::new("numbers");
+    let nodes = Nodes::new();
+    NUMBERS.serve(&nodes.server, async |_, ()| Ok(stream::iter(0..5000))).unwrap();
+    let _stalled = nodes.rows(230, 3).await;
+    for subscriber in [&nodes.client, &nodes.bystander] {
+        let numbers = NUMBERS.subscribe(subscriber, nodes.server.address(), &()).await.unwrap();
+        assert_eq!(timeout(SECOND, numbers.count()).await, Ok(5000));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_feeds_of_a_peer_that_holds_nothing_go_on_unread() {
+    const SCAN: Feed<(), u32> = Feed::new("scan");
+    let nodes = Nodes::new();
+    SCAN.serve_with(&nodes.server, Arc::new(Mutex::new(())), async |table, _, ()| {
+        let guard = table.lock_owned().await;
+        Ok(stream::iter(0..3).inspect(move |_| _ = &guard))
+    })
+    .unwrap();
+    let subscribe = |_| SLOW_ROWS.subscribe(&nodes.client, nodes.server.address(), &3);
+    let _stalled = join_all((0..215).map(subscribe)).await;
+    sleep(3 * SECOND).await;
+    let scan = || SCAN.subscribe(&nodes.bystander, nodes.server.address(), &());
+    let _unread = scan().await.unwrap();
+    assert_eq!(scan().await.err(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn paused_feeds_do_not_all_take_the_same_released_memory() {
+    let nodes = Nodes::new();
+    let mut first = nodes.rows(208, 3).await;
+    let subscribe = |_| SLOW_ROWS.subscribe(&nodes.client, nodes.server.address(), &3);
+    let _paused = join_all((0..300).map(subscribe)).await;
+    first.truncate(170);
+    sleep(5 * SECOND).await;
+    assert!(nodes.server.used_memory() <= nodes.server.total_memory(), "{}", nodes.usage());
 }
 
 #[tokio::test(start_paused = true)]

@@ -44,7 +44,6 @@ pub(crate) struct HandOver {
     len: usize,
     /// When the handler's turn began.
     begun: Instant,
-    tells_in_turn: usize,
     is_compact: bool,
     /// Which tells the present handler gets, for as long as `pass` is valid.
     scope: Scope,
@@ -74,7 +73,6 @@ impl HandOver {
             at: 0,
             len: 0,
             begun,
-            tells_in_turn: 0,
             is_compact: false,
             scope,
             pass,
@@ -325,13 +323,6 @@ impl HandOver {
         self.handled(Some(text));
     }
 
-    /// Whether to [pause](Self::pause) after this tell. Once a few have fitted into one turn, the clock would cost as much as a tell.
-    #[inline]
-    pub(super) fn is_clock_due(&mut self) -> bool {
-        self.tells_in_turn += 1;
-        self.tells_in_turn < FEW || self.tells_in_turn.is_multiple_of(FEW)
-    }
-
     pub(super) fn has_had_its_turn(&self) -> bool {
         self.begun.elapsed() > TURN
     }
@@ -341,7 +332,7 @@ impl HandOver {
         if !matches!(self.scope, Scope::One(_)) && self.has_had_its_turn() {
             self.compact();
             yield_now().await;
-            (self.begun, self.tells_in_turn) = (Instant::now(), 0);
+            self.begun = Instant::now();
         }
     }
 }

@@ -145,9 +145,7 @@ impl Handler {
                         handled.await
                     };
                     tells.handled(error.map(|error| format!("`{topic}`: {error}")));
-                    if tells.is_clock_due() {
-                        tells.pause().await;
-                    }
+                    tells.pause().await;
                 }
             })
         });

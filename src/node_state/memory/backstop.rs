@@ -11,10 +11,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 
 use super::Holder;
 use crate::node_state::decisions::log_decision;
+
+/// A peer whose unsent items take at most this fraction of the total has not caused a shortage.
+const FEW_FRACTION: u64 = 1024;
 
 /// For the responses that one holder is charged with.
 #[derive(Debug)]
@@ -25,7 +28,7 @@ pub(crate) struct Backstop {
     /// Only the first paused handler waits for memory, so that a release wakes one task.
     paused: Mutex<()>,
     /// The same for feeds without demand.
-    undemanded: Mutex<()>,
+    undemanded: Arc<Mutex<()>>,
 }
 
 impl Backstop {
@@ -43,10 +46,17 @@ impl Backstop {
         self.holder.is_overfull() && !self.unsent.is_closed()
     }
 
-    /// Waits until the holder is not overfull. Cancel-safe.
-    pub(crate) async fn relieved(&self) {
-        let _first = self.undemanded.lock().await;
+    /// Whether the account is overfull, and the holder has a part in that.
+    pub(crate) fn applies_to_feeds(&self) -> bool {
+        self.holder.is_overfull()
+            && self.holder.held() > self.holder.account().total() / FEW_FRACTION
+    }
+
+    /// Waits until the holder is not overfull. The next waiter goes on only when the result is dropped. Cancel-safe.
+    pub(crate) async fn relieved(&self) -> OwnedMutexGuard<()> {
+        let first = Arc::clone(&self.undemanded).lock_owned().await;
         self.holder.relieved().await;
+        first
     }
 
     /// Waits until it no longer [applies](Self::applies). Cancel-safe.

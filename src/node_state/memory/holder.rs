@@ -181,7 +181,7 @@ impl Holder {
         account.nearly_full_at() + account.total / 32 / steps * smallness
     }
 
-    pub(crate) fn is_overfull(&self) -> bool {
+    pub(super) fn is_overfull(&self) -> bool {
         self.account.usage.used.load(SeqCst) > self.overfull_at()
     }
 

@@ -7,7 +7,7 @@
 use std::future::{pending, poll_fn};
 use std::sync::Arc;
 
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{OwnedMutexGuard, Semaphore, watch};
 
 use crate::messaging::rpc::typed_stream::frames::FrameReader;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
@@ -27,20 +27,28 @@ pub(crate) struct Demand {
     is_demanded: bool,
     /// Counts a demanded item as unsent.
     unsent: Option<watch::Receiver<()>>,
+    /// Set from the release of memory until the next item. That is not counted yet, so other feeds must not take the same memory.
+    resuming: Option<OwnedMutexGuard<()>>,
 }
 
 impl Demand {
     pub(super) fn new(reader: Arc<Mutex<FrameReader>>, backstop: Arc<Backstop>) -> Self {
-        Self { reader, backstop, unanswered: 0, is_demanded: false, unsent: None }
+        Self { reader, backstop, unanswered: 0, is_demanded: false, unsent: None, resuming: None }
     }
 
-    /// Waits until the feed may make another item. The last one must have been written.
-    pub(super) async fn permit_item(&mut self, writer: &FrameWriter) {
+    /// Waits until the feed may make another item. The last one must have been written. Small items never wait, because a round trip
+    /// for each would save little memory.
+    pub(super) async fn permit_item(&mut self, writer: &FrameWriter, may_be_large: bool) {
         self.unsent = None;
-        if self.backstop.holder.is_overfull() {
+        if may_be_large && self.backstop.applies_to_feeds() {
             // Boxed, to keep the future of every subscription small.
             Box::pin(self.pause(writer)).await;
         }
+    }
+
+    /// The feed's item is counted now.
+    pub(super) fn on_encoded(&mut self) {
+        self.resuming = None;
     }
 
     /// The feed has made an item. Returns whether that was demanded, so that it has to be sent alone.
@@ -56,7 +64,7 @@ impl Demand {
         tokio::select! {
             biased;
             () = self.ask(writer) => {}
-            () = backstop.relieved() => return,
+            first = backstop.relieved() => return self.resuming = Some(first),
         }
         self.is_demanded = true;
         while backstop.applies() {

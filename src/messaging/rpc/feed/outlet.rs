@@ -147,7 +147,9 @@ impl Out {
         after_ready_tasks().await;
         loop {
             let next = async {
-                self.ready().await;
+                self.flow_permits().await;
+                self.take_turn().await;
+                self.memory_permits().await;
                 self.next_item(items.as_mut()).await
             };
             // Sending is outside of this, so that no item is dropped.
@@ -194,10 +196,12 @@ impl Out {
             if self.credit.is_some() {
                 // Only its credit shows a slow subscriber. The stream that it shares is merely busy.
                 timeout_at(deadline, self.credited()).await.map_err(|_| Interrupted)?;
-                self.ready().await;
+                self.flow_permits().await;
             } else {
-                timeout_at(deadline, self.ready()).await.map_err(|_| Interrupted)?;
+                timeout_at(deadline, self.flow_permits()).await.map_err(|_| Interrupted)?;
             }
+            self.take_turn().await;
+            timeout_at(deadline, self.memory_permits()).await.map_err(|_| Interrupted)?;
             let ready = poll_fn(|cx| match items.as_mut().poll_next(cx) {
                 // Without a budget, even a full channel is pending.
                 Poll::Pending if coop::has_budget_remaining() => Poll::Ready(Err(Interrupted)),
@@ -216,19 +220,27 @@ impl Out {
 
     /// Waits until flow control permits another item. A pending stream may be making one, and may hold the application's locks
     /// until it is polled again. So that item is permitted in any case.
-    async fn ready(&mut self) {
+    async fn flow_permits(&mut self) {
         self.credited().await;
-        if self.is_pending {
-            return;
-        }
-        if !self.writer.may_join(self.batch_len) {
+        if !self.is_pending && !self.writer.may_join(self.batch_len) {
             drop(self.writer.vacancy().await);
         }
-        self.was_idle = self.used == 0;
-        // An item that is ready waits for its turn in the stream, because its memory is counted only once it is encoded.
-        self.turn = Some(self.node.feed_turns.wait(self.load(), self.batch_len).await);
+    }
+
+    /// Lets an item that is ready wait for its turn in the stream, because its memory is counted only once it is encoded.
+    async fn take_turn(&mut self) {
+        if !self.is_pending {
+            self.was_idle = self.used == 0;
+            self.turn = Some(self.node.feed_turns.wait(self.load(), self.batch_len).await);
+        }
+    }
+
+    /// Waits while another item would exceed the total, unless the stream is pending.
+    async fn memory_permits(&mut self) {
+        let may_be_large =
+            !self.is_pending && (self.used == 0 || self.batch_len > SMALL_BATCH_BYTES);
         if let Some(demand) = &mut self.demand {
-            demand.permit_item(&self.writer).await;
+            demand.permit_item(&self.writer, may_be_large).await;
         }
     }
 
@@ -343,6 +355,7 @@ impl Out {
             }
         }
         drop(batch);
+        self.demand.iter_mut().for_each(Demand::on_encoded);
         // For a broadcast of small items, taking turns would cost more than encoding them.
         let is_free = self.was_idle && self.batch_len <= SMALL_BATCH_BYTES;
         let _permit = (!is_free).then(|| self.node.feed_turns.count(load, self.batch_len));
