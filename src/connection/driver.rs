@@ -101,8 +101,8 @@ pub(crate) struct Driver<B: Backend> {
 /// When the peer was last in use: a message was queued for it or received from it, a call was in flight, or a
 /// connection began or ended.
 struct Activity {
-    /// The state at the last check: how many messages and calls there were so far, and the active link.
-    seen: (u64, Option<LinkId>),
+    /// The state at the last check: how many messages and calls there were so far, whether any was under way, and the active link.
+    seen: (u64, bool, Option<LinkId>),
     at: Instant,
 }
 
@@ -143,7 +143,7 @@ impl<B: Backend> Driver<B> {
             up: false,
             down_since: None,
             accepted: 0,
-            activity: Activity { seen: (0, None), at: Instant::now() },
+            activity: Activity { seen: (0, false, None), at: Instant::now() },
             hurried: false,
             evicted: None,
             pulse: Pulse::new(),

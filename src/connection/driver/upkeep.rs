@@ -162,11 +162,12 @@ impl<B: Backend> Driver<B> {
             + self.peer.inbound.arrivals.load(Ordering::Relaxed);
         let calls = self.peer.call_stats();
         let begun = calls.made + calls.received + calls.streams_opened + calls.streams_accepted;
-        let seen = (frames + begun, self.association.active());
         // A node's calls to itself are counted at their sending end.
         let caller = self.peer.reply_through.get().unwrap_or(&self.peer);
         let may_continue = caller.limits_in_use().is_some_and(|limits| limits.may_continue());
-        if seen != self.activity.seen || calls.under_way > 0 || may_continue {
+        let is_in_use = calls.under_way > 0 || may_continue;
+        let seen = (frames + begun, is_in_use, self.association.active());
+        if seen != self.activity.seen || is_in_use {
             self.activity = Activity { seen, at: now };
         }
     }
