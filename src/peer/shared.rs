@@ -1,7 +1,7 @@
 //! [`PeerCore`]: what the handles, the driver and the tasks of one peer share.
 
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -68,6 +68,8 @@ pub(crate) struct PeerCore {
     pub(crate) gossip: GossipQueue,
     /// Whether the peer runs a membership adapter, so that its inbox takes no other gossip.
     pub(crate) has_adapter: AtomicBool,
+    /// Counts the messages of topics whose senders were ready to wait. It wraps.
+    pub(crate) topic_tells: AtomicU32,
     /// Set while the node decides whether to forget the peer, and for good if it does.
     pub(crate) is_forgotten: AtomicBool,
     pub(crate) inbound: Inbound,
@@ -125,6 +127,7 @@ impl PeerCore {
             reported_losses: AtomicU64::new(0),
             gossip: GossipQueue::new(config.gossip_budget, &memory.queued_gossip),
             has_adapter: AtomicBool::new(false),
+            topic_tells: AtomicU32::new(0),
             is_forgotten: AtomicBool::new(false),
             reply_through: OnceLock::new(),
             inbound: Inbound::new(

@@ -9,6 +9,7 @@ mod gossip;
 use std::cell::Cell;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::BytesMut;
 use serde::Serialize;
@@ -29,13 +30,14 @@ use crate::peer::status::Choice;
 use crate::peer::{Peer, PeerCore};
 use crate::telemetry::event::LostReason;
 use crate::transport::{ClusterTransport, WeakTransport, no_peer};
-use crate::util::tasks::{
-    SERDE_UNIT, after, consume_budget, use_budget, use_part_of_a_unit, wait_for_budget,
-};
+use crate::util::tasks::{SERDE_UNIT, after, consume_budget, use_budget, wait_for_budget};
 use crate::wire::FrameError;
 use crate::wire::address::Address;
 use crate::wire::frame::RemoteTellRef;
 use crate::wire::typed::{MANIFEST, is_topic, put_with_context, split_context};
+
+/// So many messages use up one unit of tokio's budget. With a unit for each, a turn would end before small ones fill a system call.
+const TELLS_PER_UNIT: u32 = 3;
 
 /// Declares a kind of *tell*: a one-way message of the type `T`, which the receiver acknowledges.
 ///
@@ -136,9 +138,11 @@ impl<T> Topic<T> {
         T: Serialize,
     {
         let max_units = wait_for_budget().await;
-        use_part_of_a_unit();
         let node = node.into();
-        let (peer, mut payload) = (peer(&node, to)?, buffer());
+        let (peer, mut payload) = (peer(&node, to).inspect_err(|_| use_budget(1))?, buffer());
+        if peer.topic_tells.fetch_add(1, Ordering::Relaxed) % TELLS_PER_UNIT == 0 {
+            use_budget(1);
+        }
         let work = encode(self.name, &node, message, &mut payload.0)
             .inspect_err(|_| use_budget(max_units))?;
         let units = (work / SERDE_UNIT).min(max_units);

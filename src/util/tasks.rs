@@ -104,17 +104,6 @@ pub(crate) fn use_budget(units: usize) {
     }
 }
 
-/// Uses up a third of a unit. With a whole one for each small message, a turn would end before they fill one system call.
-#[inline]
-pub(crate) fn use_part_of_a_unit() {
-    const PARTS: u8 = 3;
-    thread_local! {
-        static USED_PARTS: Cell<u8> = const { Cell::new(0) };
-    }
-    USED_PARTS.set((USED_PARTS.get() + 1) % PARTS);
-    use_budget(usize::from(USED_PARTS.get() == 0));
-}
-
 /// How many futures in a row may wait for the next turn in tokio's way, before their task is made to yield.
 const MAX_DEFERRED_FUTURES: u32 = 64;
 
