@@ -11,7 +11,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::{Notify, Semaphore, SetOnce, mpsc};
 use tokio::task::coop::cooperative;
 
-use crate::backend::{Backend, BackendLink, Incoming, Route, StreamMonitor, from_wire, to_wire};
+use crate::backend::{
+    Backend, BackendLink, DynLink, Incoming, Route, StreamMonitor, from_wire, to_wire,
+};
 use crate::config::seeded::Incarnations;
 use crate::config::{Config, Runtime};
 use crate::error::{AssociationError, BindError};
@@ -392,14 +394,6 @@ impl BackendLink for InProcessLink {
     /// Does nothing: a stream takes no memory before it is opened, and the caller limits how many it opens.
     fn permit_bidi(&self, _: u32) {}
 
-    fn close(&self, reason: &AssociationError) {
-        let (code, text) = to_wire(reason, Codes::Numbers);
-        let theirs = from_wire(code.into(), &text);
-        let mut reasons = [theirs.clone(), theirs];
-        reasons[self.0.side] = reason.clone();
-        self.0.wire.end(reasons);
-    }
-
     async fn closed(&self) -> AssociationError {
         self.0.wire.ended(self.0.side).await
     }
@@ -427,11 +421,21 @@ impl BackendLink for InProcessLink {
         let _ = self.0.memory.set(Arc::clone(memory));
     }
 
-    fn stats(&self) -> LinkStats {
-        LinkStats::default()
-    }
-
     fn info(&self) -> ConnectionInfo {
         ConnectionInfo::default()
+    }
+}
+
+impl DynLink for InProcessLink {
+    fn close(&self, reason: &AssociationError) {
+        let (code, text) = to_wire(reason, Codes::Numbers);
+        let theirs = from_wire(code.into(), &text);
+        let mut reasons = [theirs.clone(), theirs];
+        reasons[self.0.side] = reason.clone();
+        self.0.wire.end(reasons);
+    }
+
+    fn stats(&self) -> LinkStats {
+        LinkStats::default()
     }
 }

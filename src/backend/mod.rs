@@ -113,7 +113,7 @@ pub(crate) trait Incoming: Send + 'static {
 }
 
 /// A connection between two nodes. Clones refer to the same connection.
-pub(crate) trait BackendLink: Clone + Send + Sync + 'static {
+pub(crate) trait BackendLink: DynLink + Clone + Send + Sync + 'static {
     type Writer: LaneWriter;
     type Reader: LaneReader;
     type SendHalf: SendHalf;
@@ -143,9 +143,6 @@ pub(crate) trait BackendLink: Clone + Send + Sync + 'static {
     /// Lets the peer have `streams` bidirectional streams open at a time. At first it may have one.
     fn permit_bidi(&self, streams: u32);
 
-    /// Closes the link at once, if it is still open. Bytes that the peer's transport has not acknowledged may be lost.
-    fn close(&self, reason: &AssociationError);
-
     /// Waits until the link has ended, and returns the reason. Cancel-safe.
     fn closed(&self) -> impl Future<Output = AssociationError> + Send;
 
@@ -166,38 +163,12 @@ pub(crate) trait BackendLink: Clone + Send + Sync + 'static {
         None
     }
 
-    /// Closes the link if the node's admission policy has changed, and refuses the peer now.
-    fn reauthorize(&self) {}
-
     /// Checks the peer's certificate against the CA bundle that the node uses now. A certificate that has
     /// expired since the handshake passes.
     fn is_trusted(&self) -> Result<(), CertificateFailure>;
 
-    fn stats(&self) -> LinkStats;
-
-    /// Whether messages queue for the link. Streams then take turns by the packet, so small calls are quicker on a stream
-    /// each than in a batch.
-    fn is_backlogged(&self) -> bool {
-        false
-    }
-
-    /// Whether the peer is known to hold data back for lack of memory.
-    fn peer_lacks_memory(&self) -> bool {
-        false
-    }
-
-    /// How many directions of streams, including lanes, this side still holds in QUIC.
-    #[cfg(feature = "simulation")]
-    fn open_halves(&self) -> usize {
-        0
-    }
-
     /// What the backend knows of the connection. The fields that the hello fills stay at their defaults.
     fn info(&self) -> ConnectionInfo;
-
-    fn echo(&self) -> Echo {
-        Echo::default()
-    }
 
     /// The spare port that the link uses, if any.
     fn spare_port(&self) -> Option<LocalPort> {
@@ -218,6 +189,38 @@ pub(crate) trait BackendLink: Clone + Send + Sync + 'static {
     /// Waits until [`rejected_since`](Self::rejected_since) has a new time. Only one task may wait. Cancel-safe.
     fn rejection(&self) -> impl Future<Output = ()> + Send {
         std::future::pending()
+    }
+}
+
+/// The part of a [`BackendLink`] that has no types of its backend, and so can be a trait object.
+pub(crate) trait DynLink {
+    /// Closes the link at once, if it is still open. Bytes that the peer's transport has not acknowledged may be lost.
+    fn close(&self, reason: &AssociationError);
+
+    /// Closes the link if the node's admission policy has changed, and refuses the peer now.
+    fn reauthorize(&self) {}
+
+    fn stats(&self) -> LinkStats;
+
+    /// Whether messages queue for the link. Streams then take turns by the packet, so small calls are quicker on a stream
+    /// each than in a batch.
+    fn is_backlogged(&self) -> bool {
+        false
+    }
+
+    /// Whether the peer is known to hold data back for lack of memory.
+    fn peer_lacks_memory(&self) -> bool {
+        false
+    }
+
+    /// How many directions of streams, including lanes, this side still holds in QUIC.
+    #[cfg(feature = "simulation")]
+    fn open_halves(&self) -> usize {
+        0
+    }
+
+    fn echo(&self) -> Echo {
+        Echo::default()
     }
 
     /// Sends a packet that the peer must acknowledge, even if the congestion window is full.

@@ -41,7 +41,7 @@ use quinn::{
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
-use crate::backend::{Backend, BackendLink, Incoming, LocalPort, Route};
+use crate::backend::{Backend, BackendLink, DynLink, Incoming, LocalPort, Route};
 use crate::config::{Config, Tcp};
 use crate::error::{AssociationError, BindError};
 use crate::identity::{Identity, ShownBy};

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use self::admission::{Backlog, Handshakes, Queued, Slot};
 use self::discovery::Discovery;
-use crate::backend::{Backend, BackendLink, Incoming};
+use crate::backend::{Backend, BackendLink, DynLink, Incoming};
 use crate::connection::caught;
 use crate::connection::driver::Driver;
 use crate::connection::hello;

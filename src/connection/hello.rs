@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::backend::{Backend, BackendLink, Incoming, LaneWriter, Route};
+use crate::backend::{Backend, BackendLink, DynLink, Incoming, LaneWriter, Route};
 use crate::config::Config;
 use crate::error::AssociationError;
 use crate::node_state::NodeState;

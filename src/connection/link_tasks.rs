@@ -19,7 +19,7 @@ use super::association::LinkId;
 use super::health::{Health, INTERVAL, Verdict};
 use super::hello::Candidate;
 use super::input::DriverInput;
-use crate::backend::BackendLink;
+use crate::backend::{BackendLink, Probe};
 use crate::config::OnExpiry;
 use crate::connection::caught;
 use crate::error::AssociationError;
@@ -352,7 +352,8 @@ impl<L: BackendLink> Shared<L> {
                 }
                 Verdict::Silent(_) => {
                     let Some(active) = self.peer.status().link.clone() else { continue };
-                    health.compare(active.probe(), false);
+                    active.backend().probe(Probe::Ping);
+                    health.compare(active.backend().echo(), false);
                 }
                 Verdict::Dead(reason) => return reason,
             }

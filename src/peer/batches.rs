@@ -114,9 +114,9 @@ impl Batches {
 
     /// How many bytes a batch on `link` may have now.
     pub(crate) fn size(&self, link: &dyn DynCallerLink) -> usize {
-        let path = link.stats();
+        let path = link.backend().stats();
         let size = self.0.lock().sizer.size(&path);
-        if size > 0 && link.is_backlogged() { 0 } else { size }
+        if size > 0 && link.backend().is_backlogged() { 0 } else { size }
     }
 
     /// Begins a batch with one call, and with `room` for further bytes.

@@ -6,42 +6,22 @@ use tokio::sync::watch;
 
 use super::limits::{stream_permits, streams_from_peer};
 use super::permits::{Permit, Pool, Sizes};
-use crate::backend::{BackendLink, Echo, Probe, ReceiveHalf, SendHalf, StreamMonitor, Traffic};
+use crate::backend::{BackendLink, DynLink, ReceiveHalf, SendHalf, StreamMonitor, Traffic};
 use crate::config::Config;
 use crate::error::AssociationError;
-use crate::telemetry::stats::{ConnectionInfo, LinkStats};
+use crate::telemetry::stats::ConnectionInfo;
 use crate::util::tasks::BoxFuture;
 use crate::wire::bidi::{Concurrency, Tier};
 use crate::wire::control::{Extensions, Greeting, OWN_STREAMS, TIERS};
 
 pub(crate) trait DynCallerLink: Send + Sync {
-    fn stats(&self) -> LinkStats;
-
-    /// See [`BackendLink::is_backlogged`].
-    fn is_backlogged(&self) -> bool;
-
-    /// See [`BackendLink::peer_lacks_memory`].
-    fn peer_lacks_memory(&self) -> bool;
+    fn backend(&self) -> &dyn DynLink;
 
     fn info(&self) -> ConnectionInfo;
-
-    /// Sends a probe, and returns the link's counters.
-    fn probe(&self) -> Echo;
-
-    /// See [`BackendLink::reauthorize`].
-    fn reauthorize(&self);
 
     fn extensions(&self) -> Extensions;
 
     fn closed(&self) -> BoxFuture<'_, AssociationError>;
-
-    /// Closes the link without a goodbye.
-    #[cfg(feature = "simulation")]
-    fn abort(&self);
-
-    /// See [`BackendLink::open_halves`].
-    #[cfg(feature = "simulation")]
-    fn open_halves(&self) -> usize;
 
     /// The peer's limit on calls, if it is lower than ours. `permits` gets that limit, so that later calls wait there.
     fn call_limit(&self, permits: &Pool) -> Option<&Pool>;
@@ -80,6 +60,18 @@ pub(crate) struct RawStream {
     pub(crate) monitor: Arc<dyn StreamMonitor>,
     /// Those of the process at its other end.
     pub(crate) extensions: Extensions,
+}
+
+impl RawStream {
+    pub(crate) fn new<L: BackendLink>(
+        link: &L,
+        (mut send, receive): (L::SendHalf, L::ReceiveHalf),
+        extensions: Extensions,
+    ) -> Self {
+        send.set_traffic(Traffic::ByteStream);
+        let monitor = link.monitor(&send, &receive);
+        Self { send: Box::new(send), receive: Box::new(receive), monitor, extensions }
+    }
 }
 
 /// A byte stream that this node has opened, and what its owner holds of the link.
@@ -140,25 +132,8 @@ impl<L: BackendLink> CallerLink<L> {
 }
 
 impl<L: BackendLink> DynCallerLink for CallerLink<L> {
-    fn stats(&self) -> LinkStats {
-        self.link.stats()
-    }
-
-    fn is_backlogged(&self) -> bool {
-        self.link.is_backlogged()
-    }
-
-    fn peer_lacks_memory(&self) -> bool {
-        self.link.peer_lacks_memory()
-    }
-
-    fn probe(&self) -> Echo {
-        self.link.probe(Probe::Ping);
-        self.link.echo()
-    }
-
-    fn reauthorize(&self) {
-        self.link.reauthorize();
+    fn backend(&self) -> &dyn DynLink {
+        &self.link
     }
 
     #[allow(deprecated)]
@@ -179,16 +154,6 @@ impl<L: BackendLink> DynCallerLink for CallerLink<L> {
         Box::pin(self.link.closed())
     }
 
-    #[cfg(feature = "simulation")]
-    fn abort(&self) {
-        self.link.close(&AssociationError::ShuttingDown);
-    }
-
-    #[cfg(feature = "simulation")]
-    fn open_halves(&self) -> usize {
-        self.link.open_halves()
-    }
-
     fn call_limit(&self, permits: &Pool) -> Option<&Pool> {
         self.resized.call_once(|| permits.resize(self.call_permits));
         self.calls.as_ref()
@@ -204,14 +169,7 @@ impl<L: BackendLink> DynCallerLink for CallerLink<L> {
     fn open_stream(&self, tier: Tier) -> BoxFuture<'_, Result<Opened, AssociationError>> {
         Box::pin(async move {
             let permit = admit(self, self.streams.as_ref(), tier).await?;
-            let (mut out, arriving) = self.link.open_bidi().await?;
-            out.set_traffic(Traffic::ByteStream);
-            let raw = RawStream {
-                monitor: self.link.monitor(&out, &arriving),
-                send: Box::new(out),
-                receive: Box::new(arriving),
-                extensions: self.extensions,
-            };
+            let raw = RawStream::new(&self.link, self.link.open_bidi().await?, self.extensions);
             Ok((raw, (permit, self.user.clone())))
         })
     }

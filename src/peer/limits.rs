@@ -66,18 +66,13 @@ pub(crate) struct CallLimits {
     pub(crate) permits: Pool,
     /// How many calls have begun.
     pub(crate) count: AtomicU64,
-    budgets: [Budgets; BUDGETS],
+    /// Capacity for large messages. Each lets about one largest frame be in flight, so in a backlog the first messages arrive in time.
+    budgets: [LargeFrames; BUDGETS],
     methods: Mutex<HashMap<Box<str>, Arc<CallsOfName>>>,
 }
 
 /// For outermost calls, nested ones, and Raft's.
 const BUDGETS: usize = 3;
-
-/// Capacity for large messages.
-pub(crate) struct Budgets {
-    /// Lets about one largest frame be in flight. So in a backlog, the first messages arrive in time.
-    to_send: LargeFrames,
-}
 
 pub(crate) struct StreamLimits {
     /// For streams that this node opens.
@@ -106,7 +101,7 @@ pub(crate) struct CallsOfName {
     pub(crate) is_slow: AtomicBool,
     /// Unique among all peers.
     pub(crate) id: NameId,
-    /// What it may send beside [`Budgets::to_send`], so that it never waits behind the backlog of another name.
+    /// What it may send beside [`CallLimits::budgets`], so that it never waits behind the backlog of another name.
     to_send: OnceLock<LargeFrames>,
     requests: OnceLock<Arc<Holder>>,
     responses: OnceLock<Arc<Backstop>>,
@@ -276,8 +271,7 @@ impl Limits {
 
 impl CallLimits {
     fn new(permits: Pool) -> Self {
-        let budgets =
-            std::array::from_fn(|_| Budgets { to_send: LargeFrames::new(CHUNK, MAX_FRAME) });
+        let budgets = std::array::from_fn(|_| LargeFrames::new(CHUNK, MAX_FRAME));
         Self { permits, count: AtomicU64::new(0), budgets, methods: Mutex::default() }
     }
 
@@ -303,7 +297,7 @@ impl CallLimits {
         Arc::clone(methods.entry(name.into()).or_insert(Arc::new(method)))
     }
 
-    pub(crate) fn budgets(&self, tier: Tier) -> &Budgets {
+    fn budget(&self, tier: Tier) -> &LargeFrames {
         let [outermost, nested, reserved] = &self.budgets;
         match tier {
             Tier::OUTERMOST => outermost,
@@ -311,12 +305,11 @@ impl CallLimits {
             Tier::Reserved => reserved,
         }
     }
-}
 
-impl Budgets {
     /// Waits for capacity to send `message`.
     pub(crate) async fn hold(
         &self,
+        tier: Tier,
         message: Message,
         of_name: &Arc<CallsOfName>,
         permit: &Permit,
@@ -327,7 +320,7 @@ impl Budgets {
             let own = of_name.to_send.get_or_init(|| LargeFrames::new(CHUNK, BYTES_PER_NAME));
             let grant = tokio::select! {
                 biased;
-                grant = self.to_send.grant(len) => grant,
+                grant = self.budget(tier).grant(len) => grant,
                 grant = own.grant(len) => grant,
             };
             held._capacity = grant.map(|grant| Box::new((grant, Arc::clone(of_name))));

@@ -306,7 +306,7 @@ impl Peer {
             failed_dials: status.failed_dials.clone(),
             sent_packets,
             lost_packets,
-            link: status.link.as_ref().map(|link| link.stats()),
+            link: status.link.as_ref().map(|link| link.backend().stats()),
             gossip: core.gossip.stats(),
             gossip_received: core.inbound.gossip_received.load(Ordering::Relaxed),
             gossip_refused: core.inbound.gossip_refused.load(Ordering::Relaxed),

@@ -175,7 +175,7 @@ impl PeerCore {
     /// The smoothed RTT, or zero without a connection.
     pub(crate) fn rtt(&self) -> Duration {
         let link = self.status().link.clone();
-        link.map_or(Duration::ZERO, |link| link.stats().rtt)
+        link.map_or(Duration::ZERO, |link| link.backend().stats().rtt)
     }
 
     /// The address for a log line, if no span names the peer.

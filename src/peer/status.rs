@@ -144,7 +144,7 @@ impl Status {
     }
 
     pub(super) fn packets(&self) -> (u64, u64) {
-        let link = self.link.as_ref().map(|link| link.stats()).unwrap_or_default();
+        let link = self.link.as_ref().map(|link| link.backend().stats()).unwrap_or_default();
         (self.packets.0 + link.sent_packets, self.packets.1 + link.lost_packets)
     }
 }

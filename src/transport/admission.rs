@@ -56,7 +56,7 @@ impl ClusterTransport {
         for peer in self.0.registry.all() {
             // Not under the lock, because the hook may use the peer.
             let link = peer.status().link.clone();
-            link.inspect(|link| link.reauthorize());
+            link.inspect(|link| link.backend().reauthorize());
         }
     }
 }

@@ -98,7 +98,7 @@ impl ClusterTransport {
     pub(crate) fn abort(&self) {
         self.0.close_now();
         let links = self.0.registry.all().into_iter().filter_map(|peer| peer.status().link.clone());
-        links.for_each(|link| link.abort());
+        links.for_each(|link| link.backend().close(&crate::error::AssociationError::ShuttingDown));
     }
 
     fn report<'a>(

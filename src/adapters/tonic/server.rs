@@ -171,8 +171,9 @@ impl Rpc {
         let Part { headers, authority, data, rest: token, .. } =
             decode_part(&request).map_err(refusal)?;
         drop(request);
+        let body = RequestBody { part: Part { data, ..Part::default() }, ..RequestBody::default() };
         let Begun { mut first, rest, has_failed } =
-            self.begin(&headers, authority, Body::new(Whole(Some(data)))).await?;
+            self.begin(&headers, authority, Body::new(body)).await?;
         let has_failed = has_failed || self.count(rest.failure);
         if !rest.is_whole() {
             let from = self.from.clone();
@@ -230,8 +231,8 @@ impl Rpc {
     ) -> Result<Last, CallError> {
         let Part { headers, authority, .. } = decode_part(&request).map_err(refusal)?;
         writer.send(Frame::encode(Kind::Accepted, &[])).await?;
-        let reader = Some(reader.zero_copy());
-        let body = Body::new(Streamed { reader, part: Part::default(), turn: Turn::default() });
+        let body =
+            Body::new(RequestBody { reader: Some(reader.zero_copy()), ..RequestBody::default() });
         let Begun { first, mut rest, has_failed } = self.begin(&headers, authority, body).await?;
         let (mut next, mut turn) = (Some(first), Turn::default());
         while let Some(part) = next {
@@ -323,31 +324,16 @@ fn refusal(error: CallError) -> CallError {
     }
 }
 
-/// The body of a request that came as a call.
-struct Whole(Option<Bytes>);
-
-impl http_body::Body for Whole {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<BodyFrame<Bytes>, Status>>> {
-        Poll::Ready(self.0.take().map(|data| Ok(BodyFrame::data(data))))
-    }
-}
-
-/// The body of a request that comes as a stream.
-struct Streamed {
-    /// `None` once it has ended.
+#[derive(Default)]
+struct RequestBody {
+    /// `None` once it has ended, and for a request that came as a call.
     reader: Option<FrameReader>,
     /// What is left of the latest part.
     part: Part,
     turn: Turn,
 }
 
-impl Streamed {
+impl RequestBody {
     fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, CallError>> {
         loop {
             if let Some(data) = self.part.take_data() {
@@ -363,7 +349,7 @@ impl Streamed {
     }
 }
 
-impl http_body::Body for Streamed {
+impl http_body::Body for RequestBody {
     type Data = Bytes;
     type Error = Status;
 

@@ -22,7 +22,7 @@ use super::over_tcp::ended;
 use super::path::Port;
 use super::settings::diallers_keep_alive;
 use super::windows::Windows;
-use crate::backend::{BackendLink, Flow, Route};
+use crate::backend::{BackendLink, DynLink, Flow, Route};
 use crate::config::Tcp;
 use crate::error::AssociationError;
 use crate::identity::{Naming, ShownBy, bare_host};

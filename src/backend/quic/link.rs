@@ -22,7 +22,7 @@ use super::settings::streams;
 use super::socket::tcp::Tunnel;
 use super::timestamps::{Exchange, PROBE};
 use crate::backend::{
-    BackendLink, Echo, LocalPort, Probe, SendHalf, Sizes, StreamMonitor, Traffic,
+    BackendLink, DynLink, Echo, LocalPort, Probe, SendHalf, Sizes, StreamMonitor, Traffic,
 };
 use crate::error::AssociationError;
 use crate::identity::{
@@ -234,10 +234,6 @@ impl BackendLink for QuicLink {
         self.connection.set_max_concurrent_bi_streams(VarInt::from_u32(streams));
     }
 
-    fn close(&self, reason: &AssociationError) {
-        self.streams.flow.closing.close(&self.connection, reason);
-    }
-
     async fn closed(&self) -> AssociationError {
         self.error(&self.connection.closed().await)
     }
@@ -282,14 +278,53 @@ impl BackendLink for QuicLink {
         self.identity.clone()
     }
 
-    fn reauthorize(&self) {
-        let _ = self.apply_policy();
-    }
-
     fn is_trusted(&self) -> Result<(), CertificateFailure> {
         let vouched =
             self.common.present.identity().vouches_for(&self.chain(), self.peer, self.since);
         vouched.map_err(CertificateFailure::after_handshake)
+    }
+
+    fn info(&self) -> ConnectionInfo {
+        let alpn = alpn(&self.connection);
+        // The wire version, without its extensions.
+        let protocol = alpn.split(|byte| *byte == b'+').next();
+        let chain = self.chain();
+        ConnectionInfo {
+            remote: Some(canonical(self.connection.remote_address())),
+            certificates: chain.iter().map(|certificate| certificate.to_vec()).collect(),
+            protocol: String::from_utf8_lossy(protocol.unwrap_or_default()).into_owned(),
+            ..ConnectionInfo::default()
+        }
+    }
+
+    fn spare_port(&self) -> Option<LocalPort> {
+        Some(self.path.port().spare()?.clone())
+    }
+
+    fn rejected_since(&self) -> Option<Instant> {
+        self.path.rejected_since()
+    }
+
+    async fn activity(&self) {
+        tokio::select! {
+            biased;
+            () = self.path.next_packet() => {}
+            () = self.handshakes().changed.notified(), if self.peer == ShownBy::Acceptor => {}
+        }
+    }
+
+    async fn rejection(&self) {
+        self.path.rejection.notified().await;
+    }
+}
+
+impl DynLink for QuicLink {
+    fn close(&self, reason: &AssociationError) {
+        self.streams.flow.closing.close(&self.connection, reason);
+    }
+
+    fn reauthorize(&self) {
+        let _ = self.apply_policy();
     }
 
     fn stats(&self) -> LinkStats {
@@ -321,19 +356,6 @@ impl BackendLink for QuicLink {
         Arc::strong_count(&self.streams) - Arc::strong_count(&self._timestamps)
     }
 
-    fn info(&self) -> ConnectionInfo {
-        let alpn = alpn(&self.connection);
-        // The wire version, without its extensions.
-        let protocol = alpn.split(|byte| *byte == b'+').next();
-        let chain = self.chain();
-        ConnectionInfo {
-            remote: Some(canonical(self.connection.remote_address())),
-            certificates: chain.iter().map(|certificate| certificate.to_vec()).collect(),
-            protocol: String::from_utf8_lossy(protocol.unwrap_or_default()).into_owned(),
-            ..ConnectionInfo::default()
-        }
-    }
-
     fn echo(&self) -> Echo {
         let dialled = self.peer == ShownBy::Acceptor;
         let handshakes = if dialled { self.handshakes().count.load(Ordering::Relaxed) } else { 0 };
@@ -342,26 +364,6 @@ impl BackendLink for QuicLink {
         let sizes = Sizes { lost_packets, lost_bytes, ..echo.sizes };
         let (heard, sent) = (stats.udp_rx.datagrams, stats.udp_tx.datagrams);
         Echo { heard, sent, handshakes, sizes, ..echo }
-    }
-
-    fn spare_port(&self) -> Option<LocalPort> {
-        Some(self.path.port().spare()?.clone())
-    }
-
-    fn rejected_since(&self) -> Option<Instant> {
-        self.path.rejected_since()
-    }
-
-    async fn activity(&self) {
-        tokio::select! {
-            biased;
-            () = self.path.next_packet() => {}
-            () = self.handshakes().changed.notified(), if self.peer == ShownBy::Acceptor => {}
-        }
-    }
-
-    async fn rejection(&self) {
-        self.path.rejection.notified().await;
     }
 
     fn probe(&self, probe: Probe) {

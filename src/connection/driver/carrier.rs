@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::Driver;
-use crate::backend::{Backend, BackendLink, Probe, Route};
+use crate::backend::{Backend, DynLink, Probe, Route};
 use crate::config::Tcp;
 use crate::connection::association::{Input, LinkId};
 use crate::connection::hello::{self, CloseOnDrop};

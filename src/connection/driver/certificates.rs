@@ -4,7 +4,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::Driver;
-use crate::backend::{Backend, BackendLink};
+use crate::backend::{Backend, BackendLink, DynLink};
 use crate::config::OnExpiry;
 use crate::connection::association::{Input, LinkId};
 use crate::connection::link_tasks::LinkTasks;

@@ -10,7 +10,7 @@ use tracing::{Instrument, debug, warn};
 
 use super::Driver;
 use super::reachability::Redial;
-use crate::backend::{Backend, BackendLink, Route};
+use crate::backend::{Backend, BackendLink, DynLink, Route};
 use crate::connection::association::{Input, LinkId, Output};
 use crate::connection::caught;
 use crate::connection::hello;

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{Driver, TICK};
-use crate::backend::{Backend, BackendLink, Probe};
+use crate::backend::{Backend, BackendLink, DynLink, Probe};
 use crate::config::Tcp;
 use crate::connection::association::{Input, LinkId};
 use crate::connection::health::{INTERVAL, Verdict};

@@ -8,7 +8,7 @@ use tracing::debug;
 
 use super::stuck::{Change, Position};
 use super::{Activity, Driver, TICK};
-use crate::backend::{Backend, BackendLink};
+use crate::backend::{Backend, DynLink};
 use crate::connection::association::Input;
 use crate::connection::link_tasks::{LinkTasks, UNRESPONSIVE};
 use crate::connection::registry::quarantine_list::QuarantineList;

@@ -80,7 +80,7 @@ impl Attempt {
         }
         self.limit = Limit::LargeRequests;
         let link_wait = large_since.map(|since| permit.queue_for_link(since, self.deadline));
-        self.request = Some(limits.budgets(self.tier).hold(request, of_name, &permit).await);
+        self.request = Some(limits.hold(self.tier, request, of_name, &permit).await);
         if link_wait.is_some_and(|wait| !wait.may_send()) {
             return Err(CallError::TooMany);
         }

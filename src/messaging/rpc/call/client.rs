@@ -169,7 +169,7 @@ pub(super) async fn run(
             CallError::TooMany => {
                 // It has waited behind requests that the peer has no memory for.
                 let is_memory = call.limit == Limit::LargeRequests
-                    && status.link.as_ref().is_some_and(|link| link.peer_lacks_memory());
+                    && status.link.as_ref().is_some_and(|link| link.backend().peer_lacks_memory());
                 let limit = if is_memory { Limit::TotalMemory } else { call.limit };
                 log_decision!(
                     peer = %peer.address,

@@ -201,7 +201,7 @@ impl Throttle<'_> {
         // Only now, so that the method's next call sees this response.
         drop(running);
         let reserving = async {
-            let mut held = limits.budgets(self.tier).hold(message, &of_name, permit).await;
+            let mut held = limits.hold(self.tier, message, &of_name, permit).await;
             held.memory = Some(memory);
             held
         };

@@ -12,7 +12,7 @@ use tracing::Instrument;
 
 use super::handler::Unaccepted;
 use super::{ByteStream, Owner, Ties};
-use crate::backend::{BackendLink, BidiError, Ends, SendHalf, StreamMonitor, Traffic};
+use crate::backend::{BackendLink, BidiError, Ends, StreamMonitor};
 use crate::error::CallError;
 use crate::messaging::rpc::messages::receive;
 use crate::node_state::decisions::log_decision;
@@ -67,22 +67,16 @@ impl<L: BackendLink> Arrived<L> {
     /// The first message has `len` more bytes. `None` if it is malformed.
     pub(crate) async fn read(
         negotiated: &NegotiatedLink<L>,
-        mut out: L::SendHalf,
+        out: L::SendHalf,
         mut arriving: L::ReceiveHalf,
         len: usize,
         tier: Tier,
     ) -> Option<Self> {
-        out.set_traffic(Traffic::ByteStream);
         let fields = receive(&mut arriving, (len <= MAX_OPENING).then_some(len)?).await.ok()?;
         let (name, extensions) = read_opening(&fields)?;
         let NegotiatedLink { peer, link, .. } = negotiated;
-        let monitor = link.monitor(&out, &arriving);
-        let raw = RawStream {
-            send: Box::new(out),
-            receive: Box::new(arriving),
-            monitor: Arc::clone(&monitor),
-            extensions: negotiated.extensions,
-        };
+        let raw = RawStream::new(link, (out, arriving), negotiated.extensions);
+        let monitor = Arc::clone(&raw.monitor);
         let owner = Owner::new(&raw, negotiated.users.subscribe());
         let (reader, reader_dropped) = oneshot::channel();
         let (writer, writer_dropped) = oneshot::channel();

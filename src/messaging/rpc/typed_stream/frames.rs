@@ -57,7 +57,6 @@ struct Parser {
     /// The mutex only makes it `Sync`.
     reading: Option<Mutex<Reading>>,
     intake: Arc<Intake>,
-    limit: Limit,
 }
 
 /// Yields the reader too, unless the node's runtime has dropped it.
@@ -128,7 +127,7 @@ pub(crate) fn split(stream: ByteStream) -> (FrameReader, FrameWriter) {
     let mut writer = FrameWriter::new(Some(writer), &peer);
     writer.monitor = Some(Arc::clone(&reader.monitor));
     let reader = Some(Buffered::new(reader));
-    (FrameReader::new(Parser { reader, reading: None, intake, limit: Limit::PeerStreams }), writer)
+    (FrameReader::new(Parser { reader, reading: None, intake }), writer)
 }
 
 impl Source for Parser {
@@ -141,9 +140,6 @@ impl Source for Parser {
             polled = reading.as_mut().poll(cx);
         }
         let (run, reader) = ready!(polled);
-        if let (Err(_), Some(reader)) = (&run, &reader) {
-            self.limit = reader.reader.limit();
-        }
         if let (Ok(Some(run)), Some(reader)) = (&run, &reader)
             && run.headers().nth(1).is_none()
         {
@@ -156,7 +152,7 @@ impl Source for Parser {
     }
 
     fn limit(&self) -> Limit {
-        self.limit
+        self.reader.as_ref().map_or(Limit::PeerStreams, |buffered| buffered.reader.limit())
     }
 
     fn avoid_copies(&mut self) {

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::Instrument;
 
-use crate::backend::{BackendLink, BidiError, ReceiveHalf, SendHalf, Traffic};
+use crate::backend::{BackendLink, BidiError, DynLink, ReceiveHalf, SendHalf, Traffic};
 use crate::error::CallError;
 use crate::messaging::rpc::call::server::{Callee, Server, Source, reject};
 use crate::messaging::rpc::call::throttle::send_response;
