@@ -1,4 +1,4 @@
-//! The default congestion controller carries bursts about as soon as Cubic does, whatever has happened before.
+//! The default congestion controller carries bursts about as soon as Cubic does, and both forget what has happened long before.
 
 use std::time::Duration;
 
@@ -72,6 +72,35 @@ impl Bursts {
 fn past_losses_are_forgotten() {
     let bursts = Bursts { rtt: MS(1), loss: 0.2, pause: 120 * SECOND, calls: 1, len: MIB };
     assert!(bursts.relative_to_cubic() <= 1.5);
+}
+
+/// The time of a large call with Cubic, a minute after an `outage` that has hit small calls.
+fn time_with_cubic_after(outage: Duration) -> Duration {
+    simulate(async || {
+        let simulation = Simulation::new(1, Link::new().delay(MS(10)).rate(125_000_000));
+        let config = Config::builder("test").congestion(Congestion::Cubic).build().unwrap();
+        let [a, b] = ["a", "b"].map(|host| simulation.start(config.clone(), host).unwrap());
+        b.on_call_bytes("put", async |_, _| Ok::<_, String>(Bytes::new())).unwrap();
+        let peer = a.peer(b.address()).unwrap();
+        let put = async |len| peer.call_shared("put", zeros(len)).await.unwrap();
+        put(KIB).await;
+        let outage = async {
+            simulation.partition(a.address(), b.address());
+            sleep(outage).await;
+            simulation.heal(a.address(), b.address());
+        };
+        tokio::join!(biased; outage, put(KIB));
+        sleep(60 * SECOND).await;
+        let begin = Instant::now();
+        put(8 * MIB).await;
+        begin.elapsed()
+    })
+}
+
+#[test]
+fn cubic_has_a_slow_start_after_an_outage() {
+    let [usual, after] = [MS(0), SECOND].map(time_with_cubic_after);
+    assert!(after <= usual.mul_f64(1.5), "{after:?}, and {usual:?} without the outage");
 }
 
 #[test]

@@ -36,8 +36,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A connection's controller. quinn asks for a new one for each path, and gets a new view of this one.
 pub(super) struct Factory {
-    /// `None` for the low-delay controller.
-    cubic: Option<Arc<CubicConfig>>,
+    /// Cubic's initial window in bytes. `None` for the low-delay controller.
+    cubic: Option<u64>,
     path: Arc<Path>,
     control: Mutex<Option<Control>>,
 }
@@ -51,19 +51,15 @@ struct Control {
 
 impl Factory {
     pub(super) fn new(config: &Config, path: Arc<Path>) -> Arc<Self> {
-        let cubic = (config.congestion == Congestion::Cubic).then(|| {
-            let mut cubic = CubicConfig::default();
-            cubic
-                .initial_window((10 * u64::from(config.max_udp_payload)).max(INITIAL_WINDOW_BYTES));
-            Arc::new(cubic)
-        });
+        let window = (10 * u64::from(config.max_udp_payload)).max(INITIAL_WINDOW_BYTES);
+        let cubic = (config.congestion == Congestion::Cubic).then_some(window);
         Arc::new(Self { cubic, path, control: Mutex::default() })
     }
 
     fn start(&self, mtu: u16) -> Control {
         let (now, path) = (tokio::time::Instant::now().into_std(), Arc::clone(&self.path));
-        let inner = match self.cubic.clone() {
-            Some(cubic) => cubic.build(now, mtu),
+        let inner = match self.cubic {
+            Some(window) => new_cubic(window, now, mtu),
             None => {
                 path.timestamps.restart();
                 let control = LowDelay::new(now, mtu);
@@ -72,6 +68,12 @@ impl Factory {
         };
         Control { inner, mtu, host: tasks::host() }
     }
+}
+
+fn new_cubic(window_bytes: u64, now: Instant, mtu: u16) -> Box<dyn Controller> {
+    let mut config = CubicConfig::default();
+    config.initial_window(window_bytes);
+    Arc::new(config).build(now, mtu)
 }
 
 impl ControllerFactory for Factory {
@@ -86,6 +88,7 @@ impl ControllerFactory for Factory {
             discarded,
             discarded_since,
             acked,
+            restarted_at: None,
         })
     }
 }
@@ -216,6 +219,8 @@ struct Observed {
     discarded_since: Option<Instant>,
     /// The present acknowledgement.
     acked: Option<large::Ack>,
+    /// When Cubic last began again. Losses of earlier packets belong to the outage before that.
+    restarted_at: Option<Instant>,
 }
 
 impl Observed {
@@ -237,6 +242,15 @@ impl Observed {
         self.shared.cubic.is_some()
             && lost_bytes <= WINDOW_UPDATE_BYTES
             && self.in_flight < INITIAL_WINDOW_BYTES.min(self.metrics().congestion_window / 2)
+    }
+
+    /// Begins a full slow start from the minimum window (RFC 9002, section 7.6.2). After an outage, quinn's Cubic would end that below
+    /// its last window, and then take seconds to grow, however much later the flow needs it.
+    fn restart_cubic(&mut self, now: Instant) {
+        self.restarted_at = Some(now);
+        if let Some(control) = &mut *self.shared.control.lock() {
+            control.inner = new_cubic(2 * u64::from(control.mtu), now, control.mtu);
+        }
     }
 
     fn set_egress(&mut self, egress: Egress) {
@@ -314,7 +328,9 @@ impl Controller for Observed {
             self.in_flight = self.in_flight.saturating_sub(lost - own);
             let (dropped, egress) = self.shared.path.on_loss(now, sent, lost - own);
             self.set_egress(egress);
-            if persistent || !self.is_loss_of_quiet_cubic(lost - own) {
+            if persistent && self.shared.cubic.is_some() {
+                self.restart_cubic(now);
+            } else if Some(sent) >= self.restarted_at && !self.is_loss_of_quiet_cubic(lost - own) {
                 self.inner(|inner| inner.on_congestion_event(now, sent, persistent, dropped));
             }
         }
