@@ -12,8 +12,8 @@ use tokio::time::sleep;
 use crate::application::Outcome;
 use crate::faults::script::{Exit, LEAVES, Reads, ReceiverFate, Script, SenderFate, Side};
 use crate::faults::{Kept, Scripted};
-use crate::program::Kind;
-use crate::{MS, SECOND};
+use crate::program::{Items, Kind};
+use crate::{KIB, MS, SECOND};
 
 const CALLS: usize = 100;
 const RESPONSE_BYTES: usize = 200_000;
@@ -153,4 +153,16 @@ async fn kept_senders_of_ended_grpc_streams_reach_no_limit() {
 #[tokio::test(start_paused = true)]
 async fn kept_writers_of_ended_byte_streams_reach_no_limit() {
     ended_streams_reach_no_limit(Kind::ByteStream, READS_AND_KEEPS_SENDER).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn unread_items_in_a_kept_receiver_hold_no_permit_and_no_shutdown() {
+    let sends = Items { count: 3, len: KIB };
+    let caller = Side { sends, sender: SenderFate::Finished, ..LEAVES };
+    let pair = Pair::new(Kind::Duplex, caller, KEEPS_BOTH);
+    pair.open().await.unwrap();
+    sleep(TEN_MINUTES).await;
+    assert_eq!(pair.server.peer(pair.client.address()).unwrap().stats().calls.under_way, 0);
+    let report = pair.server.shutdown(30 * SECOND).await;
+    assert!(report.is_clean() && report.took < SECOND, "{report:?}");
 }

@@ -1,4 +1,4 @@
-//! Handlers of byte streams that go on after their stream, or pass it on.
+//! Handlers of streams that go on after their stream, or pass it on.
 
 use std::future::ready;
 use std::io;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use cluster_quic::simulation::{Link, Simulation};
-use cluster_quic::{ByteStream, ClusterTransport, Config, ConfigBuilder, Peer};
+use cluster_quic::{ByteStream, ClusterTransport, Config, ConfigBuilder, Duplex, Peer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -80,6 +80,33 @@ async fn a_shutdown_waits_for_the_worker_to_which_uploads_were_passed_on() {
     });
     for _ in 0..12 {
         upload(peer.clone()).await.unwrap();
+    }
+    assert!(server.shutdown(120 * SECOND).await.is_clean());
+    assert_eq!(stored.load(Relaxed), 12);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_waits_for_the_worker_to_which_duplex_streams_were_passed_on() {
+    const JOB: Duplex<(), u32, ()> = Duplex::new("job");
+    let (client, server, _) = pair(|config| config);
+    let (queue, mut jobs) = mpsc::unbounded_channel();
+    JOB.serve(&server, move |_, (), items, sender| {
+        ready(queue.send((items, sender)).map_err(|_| "the worker has ended".into()))
+    })
+    .unwrap();
+    let stored = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&stored);
+    tokio::spawn(async move {
+        while let Some((mut items, _sender)) = jobs.recv().await {
+            sleep(4 * SECOND).await;
+            assert_eq!((items.recv().await, items.recv().await), (Some(Ok(7)), None));
+            counter.fetch_add(1, Relaxed);
+        }
+    });
+    for _ in 0..12 {
+        let (mut sender, _) = JOB.open(&client, server.address(), &()).await.unwrap();
+        sender.send(&7).await.unwrap();
+        sender.finish().await.unwrap();
     }
     assert!(server.shutdown(120 * SECOND).await.is_clean());
     assert_eq!(stored.load(Relaxed), 12);

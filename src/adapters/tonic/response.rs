@@ -283,9 +283,9 @@ async fn send(mut request: Parts, writer: FrameWriter) -> Result<(), Status> {
     let Some(mut writer) = writer.into_inner().await else { return Ok(()) };
     let mut turn = Turn::default();
     while let Some(part) = turn.run(poll_fn(|cx| request.poll_data(cx))).await {
-        let frame = encode_value(Kind::Item, &part).map_err(status_for)?;
+        let mut frame = encode_value(Kind::Item, &part).map_err(status_for)?;
         drop(part);
-        if turn.run(writer.write_owned(frame)).await.is_err() {
+        if turn.run(writer.write_shared(&mut frame)).await.is_err() {
             return Ok(());
         }
     }

@@ -103,16 +103,11 @@ impl<Q, T, R, E> Duplex<Q, T, R, E> {
     where
         E: DeserializeOwned,
     {
-        Opening::new(
-            self.name,
-            Shape::Stream { read_ahead: self.read_ahead },
-            (node, to),
-            request,
-            |opened, errors| {
-                let sender = ItemSender::new(opened.outflow, errors.clone());
-                (sender, ItemReceiver::new(opened.inflow, errors))
-            },
-        )
+        let shape = Shape::Stream { read_ahead: self.read_ahead };
+        Opening::new(self.name, shape, (node, to), request, |opened, errors| {
+            let sender = ItemSender::new(opened.outflow, errors.clone());
+            (sender, ItemReceiver::new(opened.inflow, errors))
+        })
     }
 
     /// Sets the handler on `node`. The handler gets the caller, the request, a receiver of the caller's items and a sender for
@@ -149,12 +144,13 @@ impl<Q, T, R, E> Duplex<Q, T, R, E> {
             Cancel::AfterReading,
             read_ahead,
             move |from, request, items, outflow| {
+                let monitor = outflow.writer.monitor.clone();
                 let (sender, dropped) = ItemSender::of_handler(outflow, items.errors.clone());
                 let (node, handling) =
                     (Arc::clone(&from.0.node), handler(from, request, items, sender));
                 async move {
                     let last = last(&node, handling.await.map(|()| None::<()>))?;
-                    if last.1.is_ok() && !dropped.ends_cleanly().await {
+                    if last.1.is_ok() && !dropped.ends_cleanly(monitor).await? {
                         return Err(CallError::Failed(
                             "the sender of its items was dropped before their end".into(),
                         ));

@@ -3,13 +3,18 @@
 use std::fmt;
 use std::future::poll_fn;
 use std::marker::PhantomData;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::{FutureExt, OptionFuture};
 use serde::Serialize;
 use tokio::sync::oneshot;
+use tokio::time::sleep;
 
+use crate::backend::StreamMonitor;
 use crate::error::CallError;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
+use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::typed::MethodError;
 use crate::typed::frames::encode_value;
 use crate::typed::group::LastSend;
@@ -87,10 +92,20 @@ pub(super) struct Dropped(oneshot::Receiver<End>);
 
 impl Dropped {
     /// Waits until the sender is gone. Call this when the handler has returned `Ok`, which covers any send that it has cancelled.
-    pub(super) async fn ends_cleanly(mut self) -> bool {
-        match self.0.try_recv() {
-            Ok(end) => end != End::Broken,
-            Err(_) => self.0.await == Ok(End::Clean),
+    ///
+    /// Gives up soon after the stream has ended, because the application may keep the sender for ever.
+    pub(super) async fn ends_cleanly(
+        mut self,
+        monitor: Option<Arc<dyn StreamMonitor>>,
+    ) -> Result<bool, CallError> {
+        if let Ok(end) = self.0.try_recv() {
+            return Ok(end != End::Broken);
+        }
+        let ends = OptionFuture::from(monitor.map(StreamMonitor::ends));
+        tokio::select! {
+            biased;
+            end = self.0 => Ok(end == Ok(End::Clean)),
+            () = ends.then(|_| sleep(DEFAULT_TIMEOUT)) => Err(CallError::Cancelled),
         }
     }
 }
@@ -102,13 +117,8 @@ impl<T, E> ItemSender<T, E> {
 
     pub(super) fn of_handler(outflow: Outflow, errors: Errors<E>) -> (Self, Dropped) {
         let (report, dropped) = oneshot::channel();
-        (
-            Self {
-                of_handler: Some(Report(End::Clean, Some(report))),
-                ..Self::new(outflow, errors)
-            },
-            Dropped(dropped),
-        )
+        let of_handler = Some(Report(End::Clean, Some(report)));
+        (Self { of_handler, ..Self::new(outflow, errors) }, Dropped(dropped))
     }
 
     fn set_end(&mut self, end: End, unless: Option<End>) {

@@ -104,16 +104,11 @@ impl<Q, T, R, E> Upload<Q, T, R, E> {
     where
         E: DeserializeOwned,
     {
-        Opening::new(
-            self.name,
-            Shape::Stream { read_ahead: self.read_ahead },
-            (node, to),
-            request,
-            |opened, errors| {
-                let response = Response { inflow: opened.inflow, item: None, end: None };
-                Uploading { outflow: opened.outflow, response, errors, types: PhantomData }
-            },
-        )
+        let shape = Shape::Stream { read_ahead: self.read_ahead };
+        Opening::new(self.name, shape, (node, to), request, |opened, errors| {
+            let response = Response { inflow: opened.inflow, item: None, end: None };
+            Uploading { outflow: opened.outflow, response, errors, types: PhantomData }
+        })
     }
 
     /// Sets the handler on `node`. The handler gets the caller, the request and a receiver of the items, and returns the

@@ -166,11 +166,7 @@ impl StreamWriter {
     }
 
     /// As `write_all`, without a copy. The transport holds the memory of `bytes` until the last of them is delivered.
-    pub(crate) async fn write_owned(&mut self, mut bytes: Bytes) -> io::Result<()> {
-        self.write_shared(&mut bytes).await
-    }
-
-    /// Like `write_owned`. If it is cancelled, `bytes` has what is not written yet.
+    /// If it is cancelled, `bytes` has what is not written yet.
     pub(crate) async fn write_shared(&mut self, bytes: &mut Bytes) -> io::Result<()> {
         while !bytes.is_empty() {
             let write = poll_fn(|cx| self.poll_piece(cx, bytes.len(), |len| bytes.slice(..len)));

@@ -235,7 +235,7 @@ impl Vacancy<'_> {
             let mut next = first;
             loop {
                 // The writer keeps an error for the next call.
-                let is_open = writer.write_owned(next).await.is_ok();
+                let is_open = writer.write_shared(&mut next).await.is_ok();
                 if let Some(node) = &across_runtimes {
                     node.after_application_tasks().await;
                 }
