@@ -67,11 +67,13 @@ impl Message {
         }
     }
 
-    fn responses(self) -> impl Stream<Item = Result<Self, Status>> {
-        let responses = Vec::from_iter(self.sizes.iter().map(|size| Self::new(*size, &[])));
-        let count = if self.repeats { usize::MAX } else { responses.len() };
+    fn responses(self, on_demand: bool) -> impl Stream<Item = Result<Self, Status>> {
+        let prepare = |size: &u64| (*size, (!on_demand).then(|| Self::new(*size, &[])));
+        let prepared = Vec::from_iter(self.sizes.iter().map(prepare));
+        let count = if self.repeats { usize::MAX } else { prepared.len() };
         let end = stream::once(async move { self.conclude().await.err().map(Err) });
-        stream::iter(responses.into_iter().cycle().take(count).map(Ok))
+        stream::iter(prepared.into_iter().cycle().take(count))
+            .map(|(size, response)| Ok(response.unwrap_or_else(|| Self::new(size, &[]))))
             .chain(end.filter_map(std::future::ready))
     }
 }
@@ -82,6 +84,7 @@ pub struct Server {
     counts: Arc<Counts>,
     /// Each handler and each stream of responses holds a clone.
     running: Arc<Running>,
+    on_demand: bool,
 }
 
 #[derive(Default)]
@@ -99,6 +102,11 @@ pub struct Counts {
 }
 
 impl Server {
+    /// Makes each response when it is sent. By default a stream keeps its responses, which a test of memory would count too.
+    pub fn on_demand() -> Self {
+        Self { on_demand: true, ..Self::default() }
+    }
+
     /// What it has done.
     pub fn counts(&self) -> &Counts {
         &self.counts
@@ -156,7 +164,7 @@ impl Test for Server {
 
     async fn download(&self, request: Request<Message>) -> Result<Response<Responses>, Status> {
         let (asked, _, message) = request.into_parts();
-        Ok(self.stream(&asked, message.responses()))
+        Ok(self.stream(&asked, message.responses(self.on_demand)))
     }
 
     async fn upload(
@@ -188,6 +196,7 @@ impl Test for Server {
     ) -> Result<Response<Responses>, Status> {
         let ((asked, _, messages), counts) = (request.into_parts(), Arc::clone(&self.counts));
         let messages = messages.inspect_ok(move |_| _ = counts.received.fetch_add(1, Relaxed));
-        Ok(self.stream(&asked, messages.map_ok(Message::responses).try_flatten()))
+        let on_demand = self.on_demand;
+        Ok(self.stream(&asked, messages.map_ok(move |one| one.responses(on_demand)).try_flatten()))
     }
 }

@@ -79,7 +79,7 @@ fn serve(node: &ClusterTransport) {
             Ok(())
         })
         .unwrap();
-    cluster_quic::tonic::serve(node, TestServer::new(interop::Server::default())).unwrap();
+    cluster_quic::tonic::serve(node, TestServer::new(interop::Server::on_demand())).unwrap();
 }
 
 /// Crashes the `others` and drops what they have `kept`, so that only the heap of `node` is left. Checks that heap.

@@ -32,7 +32,7 @@ pub(super) struct Parts {
     data: VecDeque<Bytes>,
     /// The length of the body's longest data. tonic keeps that buffer until the body is dropped.
     buffer_bytes: u64,
-    /// For that buffer, once the body is a stream.
+    /// For that buffer, or for all of `data` if that is more. Set once the body is a stream.
     memory: Option<Charge>,
     end: Option<Result<HeaderMap, Status>>,
     /// The status of the trailers that were sent, unless that is `Ok`.
@@ -123,10 +123,20 @@ impl Parts {
     pub(super) fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Option<Part>> {
         if self.data.is_empty() {
             let polled = self.poll_body(cx);
-            self.memory.iter_mut().for_each(|memory| memory.set(self.buffer_bytes));
+            self.update_charge();
             ready!(polled);
         }
-        Poll::Ready(self.piece().map(|data| Part { data, ..Part::default() }))
+        let (buffers, piece) = (self.data.len(), self.piece());
+        // The pieces of a message share its buffer, which is free only after the last one.
+        if buffers > self.data.len().max(1) {
+            self.update_charge();
+        }
+        Poll::Ready(piece.map(|data| Part { data, ..Part::default() }))
+    }
+
+    fn update_charge(&mut self) {
+        let bytes = self.buffer_bytes.max(self.len() as u64);
+        self.memory.iter_mut().for_each(|memory| memory.set(bytes));
     }
 
     /// The next part of a response.
