@@ -65,10 +65,9 @@ pub(crate) struct RawStream {
 impl RawStream {
     pub(crate) fn new<L: BackendLink>(
         link: &L,
-        (mut send, receive): (L::SendHalf, L::ReceiveHalf),
+        (send, receive): (L::SendHalf, L::ReceiveHalf),
         extensions: Extensions,
     ) -> Self {
-        send.set_traffic(Traffic::ByteStream);
         let monitor = link.monitor(&send, &receive);
         Self { send: Box::new(send), receive: Box::new(receive), monitor, extensions }
     }
@@ -169,7 +168,9 @@ impl<L: BackendLink> DynCallerLink for CallerLink<L> {
     fn open_stream(&self, tier: Tier) -> BoxFuture<'_, Result<Opened, AssociationError>> {
         Box::pin(async move {
             let permit = admit(self, self.streams.as_ref(), tier).await?;
-            let raw = RawStream::new(&self.link, self.link.open_bidi().await?, self.extensions);
+            let (mut out, arriving) = self.link.open_bidi().await?;
+            out.set_traffic(Traffic::ByteStream);
+            let raw = RawStream::new(&self.link, (out, arriving), self.extensions);
             Ok((raw, (permit, self.user.clone())))
         })
     }

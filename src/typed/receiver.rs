@@ -124,6 +124,7 @@ impl Inflow {
     #[inline]
     fn buffered_item(&mut self) -> Option<&[u8]> {
         let (reader, _) = self.open.as_mut().filter(|(_, watch)| !watch.is_expired())?;
+        reader.count_read();
         reader.run.inner_item()
     }
 

@@ -66,11 +66,8 @@ where
         },
     );
     node.start_loopback();
-    node.handlers().typed_streams.set(
-        RequestKind::TypedStream,
-        name,
-        TypedStreamHandler { cancel, handle },
-    )
+    let handler = TypedStreamHandler { cancel, handle };
+    node.handlers().typed_streams.set(RequestKind::TypedStream, name, handler)
 }
 
 fn encode_error(node: &NodeState, error: &impl Serialize) -> Result<Bytes, CallError> {

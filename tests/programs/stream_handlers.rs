@@ -98,16 +98,20 @@ async fn a_shutdown_waits_for_the_worker_to_which_duplex_streams_were_passed_on(
     let counter = Arc::clone(&stored);
     tokio::spawn(async move {
         while let Some((mut items, _sender)) = jobs.recv().await {
-            sleep(4 * SECOND).await;
-            assert_eq!((items.recv().await, items.recv().await), (Some(Ok(7)), None));
-            counter.fetch_add(1, Relaxed);
+            while let Some(Ok(_)) = items.recv().await {
+                sleep(4 * SECOND).await;
+                counter.fetch_add(1, Relaxed);
+            }
         }
     });
-    for _ in 0..12 {
+    // The last job waits for 44 s. Its items then fit one read, and take minutes.
+    for count in [1; 11].into_iter().chain([100]) {
         let (mut sender, _) = JOB.open(&client, server.address(), &()).await.unwrap();
-        sender.send(&7).await.unwrap();
+        for item in 0..count {
+            sender.send(&item).await.unwrap();
+        }
         sender.finish().await.unwrap();
     }
-    assert!(server.shutdown(120 * SECOND).await.is_clean());
-    assert_eq!(stored.load(Relaxed), 12);
+    assert!(server.shutdown(600 * SECOND).await.is_clean());
+    assert_eq!(stored.load(Relaxed), 111);
 }

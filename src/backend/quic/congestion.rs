@@ -244,8 +244,8 @@ impl Observed {
             && self.in_flight < INITIAL_WINDOW_BYTES.min(self.metrics().congestion_window / 2)
     }
 
-    /// Begins a full slow start from the minimum window (RFC 9002, section 7.6.2). After an outage, quinn's Cubic would end that below
-    /// its last window, and then take seconds to grow, however much later the flow needs it.
+    /// Begins a full slow start from the minimum window. RFC 9002 keeps the threshold, but after an outage quinn's Cubic then takes
+    /// seconds to grow beyond that, however much later the flow needs it.
     fn restart_cubic(&mut self, now: Instant) {
         self.restarted_at = Some(now);
         if let Some(control) = &mut *self.shared.control.lock() {

@@ -96,9 +96,10 @@ pub(crate) async fn serve(
     let codes = stream.raw.extensions.codes();
     let from = stream.from.clone().for_handler();
     let _drained = from.0.node.public().subscriptions.hold();
+    let reads = Arc::clone(&stream.reads);
     let (mut reader, writer) = frames::split(stream.accept());
     let (open, reading) = oneshot::channel();
-    reader.open = Some(open);
+    (reader.open, reader.reads) = (Some(open), Some(reads));
     let handle =
         async |entry: Arc<Entry<TypedStreamHandler>>, from| match poll_fn(|cx| reader.poll(cx))
             .await

@@ -150,7 +150,7 @@ impl<Q, T, R, E> Duplex<Q, T, R, E> {
                     (Arc::clone(&from.0.node), handler(from, request, items, sender));
                 async move {
                     let last = last(&node, handling.await.map(|()| None::<()>))?;
-                    if last.1.is_ok() && !dropped.ends_cleanly(monitor).await? {
+                    if last.1.is_ok() && !dropped.ends_cleanly(monitor).await {
                         return Err(CallError::Failed(
                             "the sender of its items was dropped before their end".into(),
                         ));

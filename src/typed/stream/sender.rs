@@ -94,18 +94,15 @@ impl Dropped {
     /// Waits until the sender is gone. Call this when the handler has returned `Ok`, which covers any send that it has cancelled.
     ///
     /// Gives up soon after the stream has ended, because the application may keep the sender for ever.
-    pub(super) async fn ends_cleanly(
-        mut self,
-        monitor: Option<Arc<dyn StreamMonitor>>,
-    ) -> Result<bool, CallError> {
+    pub(super) async fn ends_cleanly(mut self, monitor: Option<Arc<dyn StreamMonitor>>) -> bool {
         if let Ok(end) = self.0.try_recv() {
-            return Ok(end != End::Broken);
+            return end != End::Broken;
         }
         let ends = OptionFuture::from(monitor.map(StreamMonitor::ends));
         tokio::select! {
             biased;
-            end = self.0 => Ok(end == Ok(End::Clean)),
-            () = ends.then(|_| sleep(DEFAULT_TIMEOUT)) => Err(CallError::Cancelled),
+            end = self.0 => end == Ok(End::Clean),
+            () = ends.then(|_| sleep(DEFAULT_TIMEOUT)) => true,
         }
     }
 }

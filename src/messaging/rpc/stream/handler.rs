@@ -1,6 +1,7 @@
 //! The user's handlers for byte streams, and the verdict on a stream.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use super::{ByteStream, Ties};
 use crate::error::CallError;
@@ -37,6 +38,8 @@ pub(crate) struct Unaccepted {
     pub(super) ties: Ties,
     pub(crate) name: Box<str>,
     pub(crate) from: Peer,
+    /// Counts the reads from a buffer above the backend, which show that the application makes progress.
+    pub(crate) reads: Arc<AtomicU64>,
 }
 
 impl Unaccepted {
@@ -79,9 +82,8 @@ impl Unaccepted {
                 (entry.handler.0)(stream.accept())
             });
             async {
-                async { handling?.await }
-                    .await
-                    .map_or(Ok(()), |error| Err(CallError::Failed(error)))
+                let error = async { handling?.await }.await;
+                error.map_or(Ok(()), |error| Err(CallError::Failed(error)))
             }
         };
         let (from, lookup) =

@@ -3,6 +3,7 @@
 
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -12,7 +13,7 @@ use tracing::Instrument;
 
 use super::handler::Unaccepted;
 use super::{ByteStream, Owner, Ties};
-use crate::backend::{BackendLink, BidiError, Ends, StreamMonitor};
+use crate::backend::{BackendLink, BidiError, Ends, SendHalf, StreamMonitor, Traffic};
 use crate::error::CallError;
 use crate::messaging::rpc::messages::receive;
 use crate::node_state::decisions::log_decision;
@@ -67,11 +68,12 @@ impl<L: BackendLink> Arrived<L> {
     /// The first message has `len` more bytes. `None` if it is malformed.
     pub(crate) async fn read(
         negotiated: &NegotiatedLink<L>,
-        out: L::SendHalf,
+        mut out: L::SendHalf,
         mut arriving: L::ReceiveHalf,
         len: usize,
         tier: Tier,
     ) -> Option<Self> {
+        out.set_traffic(Traffic::ByteStream);
         let fields = receive(&mut arriving, (len <= MAX_OPENING).then_some(len)?).await.ok()?;
         let (name, extensions) = read_opening(&fields)?;
         let NegotiatedLink { peer, link, .. } = negotiated;
@@ -82,8 +84,8 @@ impl<L: BackendLink> Arrived<L> {
         let (writer, writer_dropped) = oneshot::channel();
         let dropped = [reader_dropped, writer_dropped];
         let ties = Ties { reader: Some(reader), writer: Some(writer), verdict: None };
-        let from = negotiated.sender().with_opening(extensions);
-        let stream = Box::new(Unaccepted { raw, ties, name: name.into(), from });
+        let (from, reads) = (negotiated.sender().with_opening(extensions), Arc::default());
+        let stream = Box::new(Unaccepted { raw, ties, name: name.into(), from, reads });
         // A subscription runs beyond `max_streams`, and its subscriber sends nothing after the request.
         let (tier, bytes) = match name {
             FEED_STREAM => (Tier::Spare, STREAM_BYTES),
@@ -141,9 +143,10 @@ impl<L: BackendLink> Arrived<L> {
                 if incoming.opener_retries && !incoming.peer.memory.may_start_stream() {
                     return stream.refuse_for_memory();
                 }
+                let reads = Arc::clone(&stream.reads);
                 let handling = async {
                     nesting::serve(incoming.tier, Box::pin(handle(stream))).await;
-                    Box::pin(incoming.passed_on(dropped)).await;
+                    Box::pin(incoming.passed_on(dropped, &reads)).await;
                 };
                 let ends = owner.run().inspect(|_| {
                     charge.iter_mut().for_each(|charge| charge.shrink_to(HANDLER_BYTES));
@@ -253,12 +256,14 @@ impl Incoming {
 
     /// A handler that has returned may have passed its stream on. Waits until that has ended. If the peer was told
     /// that all has arrived, also waits while somebody may be storing that, so that a shutdown does not lose it.
-    async fn passed_on(&self, [reader_dropped, writer_dropped]: [oneshot::Receiver<()>; 2]) {
+    async fn passed_on(&self, dropped: [oneshot::Receiver<()>; 2], reads: &AtomicU64) {
+        let [reader_dropped, writer_dropped] = dropped;
+        let progress = || (self.monitor.unread(), reads.load(Relaxed));
         if Arc::clone(&self.monitor).ends().await.receiving.is_ok() {
             tokio::select! {
                 biased;
                 _ = reader_dropped => drop(timeout(DEFAULT_TIMEOUT, writer_dropped).await),
-                () = standstill(IDLE, || self.monitor.unread() as u64) => {}
+                () = standstill(IDLE, progress) => {}
             }
         }
     }
@@ -327,7 +332,7 @@ impl Incoming {
 }
 
 /// Waits until `progress` has stayed the same for a whole `period`.
-async fn standstill(period: Duration, progress: impl Fn() -> u64) {
+async fn standstill<T: PartialEq>(period: Duration, progress: impl Fn() -> T) {
     loop {
         let before = progress();
         sleep(period).await;

@@ -3,7 +3,7 @@
 use std::future::pending;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use tokio::runtime::Handle;
@@ -31,6 +31,8 @@ pub(crate) struct FrameReader {
     pub(crate) open: Option<oneshot::Sender<()>>,
     /// Gets a permit for each [`Kind::Paused`] that is read.
     pub(crate) pauses: Option<Arc<Semaphore>>,
+    /// Those of a handler's stream, for a shutdown that waits while it is read.
+    pub(crate) reads: Option<Arc<AtomicU64>>,
 }
 
 /// Where the frames of one stream come from.
@@ -167,7 +169,14 @@ impl Source for Parser {
 impl FrameReader {
     pub(crate) fn new(source: impl Source + 'static) -> Self {
         let source = Box::new(source);
-        Self { run: Run::default(), source, subscriber: None, open: None, pauses: None }
+        Self {
+            run: Run::default(),
+            source,
+            subscriber: None,
+            open: None,
+            pauses: None,
+            reads: None,
+        }
     }
 
     /// From now on, an item may have [more](Frame::more) than one slice.
@@ -187,8 +196,15 @@ impl FrameReader {
         self.source.limit()
     }
 
+    /// This is the counter's only writer.
+    #[inline]
+    pub(crate) fn count_read(&self) {
+        self.reads.iter().for_each(|reads| reads.store(reads.load(Relaxed) + 1, Relaxed));
+    }
+
     /// `None` if the peer has finished.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Frame>, CallError>> {
+        self.count_read();
         let next = loop {
             let next = match self.run.next() {
                 Some(frame) => Ok(Some(frame)),
