@@ -1,5 +1,5 @@
-//! The bytes on the wire: those of [`atomr`]'s frames, [`hostile_gossip`], and every block of bytes in `docs/wire.md`
-//! and `docs/wire-vectors.md`.
+//! The bytes on the wire: those of [`atomr`]'s frames, [`hostile_gossip`], typed [`payloads`], and every block of bytes
+//! in `docs/wire.md` and `docs/wire-vectors.md`.
 //!
 //! [`notation`] encodes the words on the right of a block, by the page's rules and without the library. The result must
 //! be the bytes on the left. The library must decode these into what the page says, and encode that into the same

@@ -1,3 +1,6 @@
+//! Tests that need the codec's internals. Those of many types are in tests/wire/payloads, which is built without
+//! optimization: each type has its own copy of the decoder.
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Debug;
 use std::net::IpAddr;
@@ -9,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::wire::MAX_FRAME;
-use crate::wire::typed::{MAX_INFLATION, MAX_PLAIN, PACKED_ARRAY, unpack};
+use crate::wire::typed::{MAX_INFLATION, MAX_PLAIN, PACKED_ARRAY, is_typed, unpack};
 
 fn convert<T: DeserializeOwned>(value: &impl Serialize) -> Result<T, String> {
     let mut buf = BytesMut::new();
@@ -38,8 +41,6 @@ macro_rules! types {
     ($($item:item)*) => {$(#[derive(Debug, PartialEq, Serialize, Deserialize)] $item)*};
 }
 
-mod changes;
-mod foreign;
 mod workers;
 
 types! {
@@ -64,78 +65,10 @@ types! {
         #[serde(flatten)]
         rest: BTreeMap<String, Untagged>,
     }
-    struct Old { key: String, size: u32 }
-    struct New {
-        size: u64,
-        #[serde(default)]
-        tags: Vec<String>,
-        key: String,
-    }
-    enum Before { Get, Ping, #[serde(other)] Unknown }
     enum After { Scan(Vec<u8>), Get, Ping { #[serde(default)] load: u8 } }
     struct Unit;
-    struct Sparse(#[serde(default, skip_serializing_if = "Option::is_none")] Option<u8>, #[serde(default)] Option<u8>);
     struct Grown { ttl: Option<u8> }
     struct Chain(Option<Box<Chain>>, u8);
-}
-
-#[test]
-fn what_bincode_gets_wrong_or_refuses_survives() {
-    let host = IpAddr::from([10, 0, 0, 1]);
-    survives([Op::Put, Op::Delete(1, 2)]);
-    survives(Layout { replicas: None, shards: vec![0] });
-    survives(json!({ "a": null, "b": [], "c": [1.5, -2, u64::MAX, true, "x", {}] }));
-    survives([Some(Value::Null), None]);
-    survives([None, Some(None), Some(Some(None)), Some(Some(Some(())))]);
-    survives([
-        Untagged::Nothing,
-        Untagged::Host(host),
-        Untagged::Layout(Layout { replicas: Some(1), shards: vec![] }),
-    ]);
-    survives([Tagged::Stop, Tagged::Run { op: Op::Put, patch: Some(None) }]);
-    survives(Flat { host, rest: [("peer".into(), Untagged::Host(host))].into() });
-    survives(BTreeMap::from([((1_u8, 'é'), serde_bytes::ByteBuf::from([0, 255]))]));
-    survives((
-        u128::MAX,
-        i128::MIN,
-        i128::MAX,
-        i64::MIN,
-        -1_i128 << 64,
-        f32::INFINITY,
-        f64::MIN_POSITIVE,
-    ));
-}
-
-#[test]
-fn another_type_gives_the_same_value_or_says_why_not() {
-    assert_eq!(convert(&21_i32), Ok(21_u32));
-    refused::<u32>(-21, "integer `-21`, expected u32");
-    assert_eq!(convert(&(3, 0.5_f32, 0.5_f64)), Ok((3.0_f32, 0.5_f64, 0.5_f32)));
-    assert_eq!(convert(&serde_bytes::Bytes::new(&[1, 2])), Ok(vec![1_u8, 2]));
-    refused::<f32>(1e300, "rounded");
-    refused::<f64>(u64::MAX - 1, "rounded");
-    refused::<Op>(json!({ "Put": "key" }), "expected a unit variant");
-    refused::<Sparse>(Sparse(None, Some(3)), "invalid length 1");
-    refused::<u8>(256, "expected u8");
-    refused::<Option<String>>(Err::<(), _>("disk full"), "expected a string");
-    refused::<(u8, u8)>((1, 2, 3), "more elements");
-    refused::<Old>(("key", 1), "expected struct Old");
-    refused::<Old>(json!({ "key": "k" }), "missing field `size`");
-    refused::<Old>(json!({ "key": "k", "size": "\n" }), "in `size`: invalid type");
-    refused::<Op>(After::Get, "unknown variant `Get`");
-    assert!(decode::<u32>(&[21]).unwrap_err().contains("no typed payload"));
-}
-
-#[test]
-fn types_can_change_in_a_rolling_upgrade() {
-    let old = Old { key: "k".into(), size: 7 };
-    assert_eq!(convert(&old), Ok(New { size: 7, tags: vec![], key: "k".into() }));
-    assert_eq!(convert(&New { size: 7, tags: vec!["t".into()], key: "k".into() }), Ok(old));
-    assert_eq!(convert(&[Before::Get, Before::Ping]), Ok([After::Get, After::Ping { load: 0 }]));
-    let after = [After::Scan(vec![1]), After::Ping { load: 1 }, After::Get];
-    assert_eq!(convert(&after), Ok([Before::Unknown, Before::Ping, Before::Get]));
-    assert_eq!(convert(&Unit), Ok(Grown { ttl: None }));
-    assert_eq!(convert(&Grown { ttl: Some(1) }), Ok(Unit));
 }
 
 #[test]
@@ -293,6 +226,17 @@ fn a_compressed_payload_is_unpacked() {
     let bytes = Vec::from_iter(0..=255_u8);
     let compressed = compress_to_vec_zlib(&encoded(Arrays::Packed, &bytes), 1);
     assert_eq!(unpack(&compressed).unwrap(), Some(encoded(Arrays::Plain, &bytes)));
+}
+
+#[test]
+fn zlib_window_has_any_size() {
+    let mut compressed = compress_to_vec_zlib(&encoded(Arrays::Plain, &[1, 2, 3]), 6);
+    for bits in 8..=16_u16 {
+        let header = ((bits - 8) << 12 | 0x0800).next_multiple_of(31);
+        compressed[..2].copy_from_slice(&header.to_be_bytes());
+        assert_eq!(decode(&compressed).ok(), (bits < 16).then_some([1, 2, 3]), "{bits}");
+        assert_eq!(is_typed(&compressed), bits < 16);
+    }
 }
 
 proptest! {

@@ -11,10 +11,6 @@ use serde_bytes::ByteBuf;
 
 use crate::document::blocks;
 
-macro_rules! types {
-    ($($item:item)*) => {$(#[derive(Debug, Serialize, Deserialize)] $item)*};
-}
-
 types! {
     struct Record { id: Id, at: Point, ok: Unit }
     struct Id(u8);

@@ -179,8 +179,8 @@ fn lists_have_128_levels() {
         link: fn(T) -> T,
     ) {
         let list = |levels| (0..levels).fold(end(), |list, _| link(list));
-        survives(list(MAX_DEPTH));
-        refused::<T>(list(MAX_DEPTH + 1), "nested more than 128");
+        survives(list(128));
+        refused::<T>(list(129), "nested more than 128");
     }
     types! {
         struct Link(Option<Box<Node>>);

@@ -1,9 +1,14 @@
 //! Valid payloads in forms that only other implementations write.
 
+use std::collections::BTreeSet;
+
 use serde::de::IgnoredAny;
 use serde_bytes::ByteBuf;
 
 use super::*;
+
+/// The tag of self-described CBOR, with which a payload begins.
+const MAGIC: [u8; 3] = [0xd9, 0xd9, 0xf7];
 
 fn hex(text: &str) -> Vec<u8> {
     let digits = text.replace(' ', "");
@@ -12,7 +17,7 @@ fn hex(text: &str) -> Vec<u8> {
 }
 
 fn read<T: DeserializeOwned>(item: &str) -> Result<T, String> {
-    decode(&[&MAGIC[..], &hex(item)].concat())
+    decode_typed(&[&MAGIC[..], &hex(item)].concat())
 }
 
 #[derive(Debug, PartialEq, Deserialize)]
@@ -41,7 +46,10 @@ fn is_ignored(item: &str) {
     assert_eq!(read(&map), Ok(Flattened { inner: Plain { a: 7 } }), "{item}");
     assert_eq!(read(&map), Ok(Internal::V(Plain { a: 7 })), "{item}");
     let payload = [&MAGIC[..], &hex(item)].concat();
-    assert!((0..payload.len()).all(|len| decode::<IgnoredAny>(&payload[..len]).is_err()), "{item}");
+    assert!(
+        (0..payload.len()).all(|len| decode_typed::<IgnoredAny>(&payload[..len]).is_err()),
+        "{item}"
+    );
 }
 
 #[track_caller]
@@ -150,16 +158,5 @@ fn malformed_items_are_refused() {
     let items = "ff 1c 1f 3f df fc f800 f81f c1 c1ff 81ff a101ff bf01ff 5f00ff 5f6100ff 7f4100ff 5f5fffff 0000";
     for item in items.split(' ') {
         assert!(read::<IgnoredAny>(item).is_err() && read::<Value>(item).is_err(), "{item}");
-    }
-}
-
-#[test]
-fn zlib_window_has_any_size() {
-    let mut compressed = compress_to_vec_zlib(&hex("d9d9f7 83010203"), 6);
-    for bits in 8..=16_u16 {
-        let header = ((bits - 8) << 12 | 0x0800).next_multiple_of(31);
-        compressed[..2].copy_from_slice(&header.to_be_bytes());
-        assert_eq!(decode(&compressed).ok(), (bits < 16).then_some([1, 2, 3]), "{bits}");
-        assert_eq!(crate::wire::typed::is_typed(&compressed), bits < 16);
     }
 }
