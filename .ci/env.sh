@@ -15,7 +15,8 @@ cargo_tool() {
     local root="$tools/$1-$2"
     # Unoptimized, whatever the crate's profile says: it takes far longer to build than to run.
     [[ -x $root/bin/$1 ]] || env -u CARGO_TARGET_DIR cargo install --debug --locked --root "$root" "$1@$2" \
-        --config profile.dev.debug=false --config 'profile.dev.package."*".opt-level=0'
+        --config profile.dev.debug=false --config 'profile.dev.package."*".opt-level=0' \
+        --config 'profile.dev.package."*".debug-assertions=false' --config 'profile.dev.package."*".overflow-checks=false'
     PATH="$root/bin:$PATH"
 }
 
