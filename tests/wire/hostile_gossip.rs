@@ -195,7 +195,9 @@ fn in_a_process_of_its_own() {
     let case = &cases[std::env::var(CASE).expect("a case").parse::<usize>().unwrap()];
     let frame = case.frame.clone();
     #[cfg(target_os = "linux")]
-    let before = kit::process::memory("VmRSS").unwrap() as usize;
+    let memory = |field| kit::process::memory(field).unwrap() as usize;
+    #[cfg(target_os = "linux")]
+    let before = memory("RssAnon");
     let decode = || {
         let begin = Instant::now();
         ((case.decode)(&frame), begin.elapsed())
@@ -208,7 +210,8 @@ fn in_a_process_of_its_own() {
     eprint!("{:32} {took:>9.1?}", case.name);
     #[cfg(target_os = "linux")]
     {
-        let grown = (kit::process::memory("VmHWM").unwrap() as usize).saturating_sub(before);
+        // The peak includes the pages of this program's code, of which the kernel maps a varying number.
+        let grown = memory("VmHWM").saturating_sub(memory("RssFile") + before);
         eprint!(" {:>7.1} MB", grown as f64 / 1e6);
         assert!(grown <= 2 * MAX_FRAME, "{}: {grown} bytes", case.name);
     }
