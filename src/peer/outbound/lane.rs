@@ -1,34 +1,22 @@
-//! One tell lane to a peer: its queue behind a lock, and the senders that wait for capacity.
+//! One tell lane to a peer: its queue behind a lock, and what the writer, the peer's acknowledgements and losses do to it.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use bytes::BytesMut;
-use tokio::task::coop::unconstrained;
-
-use super::budget::{PeerBudget, Reservation};
+use super::budget::PeerBudget;
 use super::queue::{Numbering, Queue, Writer};
-use super::sync::{AcquireError, Mutex, MutexGuard, Notify, Semaphore};
-use super::{
-    AHEAD, Attached, CHUNK, CROWD, Cause, Claim, Load, Loss, Next, Pushed, Receipt, Refused, SMALL,
-    UNIT, Wake,
-};
-use crate::error::BudgetScope;
-use crate::node_state::memory::{Charge, Class};
+use super::sync::{Mutex, MutexGuard, Notify, Semaphore};
+use super::{AHEAD, Attached, CHUNK, CROWD, Cause, Load, Loss, Next, SMALL};
 use crate::telemetry::event::LostReason;
 use crate::telemetry::stats::{LaneStats, Lost, PairStats};
 use crate::util::text::escape_truncated;
 use crate::wire::address::Incarnation;
-use crate::wire::frame::{self, PREFIX};
+use crate::wire::frame;
 
-/// Never happens, because nobody closes these semaphores.
-impl From<AcquireError> for Refused {
-    fn from(_: AcquireError) -> Self {
-        Self::Closed
-    }
-}
+// The path is for `tests/waiting.rs`, which compiles this file a second time.
+#[path = "lane/push.rs"]
+mod push;
 
 /// The sending side of one tell lane.
 #[derive(Debug)]
@@ -58,217 +46,6 @@ impl TellLane {
             shared,
             budget,
         }
-    }
-
-    /// Queues a tell. `len` is the length of its frame without the prefix.
-    ///
-    /// An empty lane accepts a frame that is larger than the lane's whole budget. So the limit on frames does
-    /// not depend on the budget.
-    pub(crate) fn push(&self, tell: &impl Claim, len: usize) -> Result<Pushed, Refused> {
-        self.try_push(tell, len, Some(usize::MAX), None, None)
-    }
-
-    /// Like [`push`](Self::push), and sets `receipt` when the tell is acknowledged or lost.
-    pub(crate) fn push_with_receipt(
-        &self,
-        tell: &impl Claim,
-        receipt: &Receipt,
-    ) -> Result<Pushed, Refused> {
-        self.try_push(tell, tell.tell().encoded_len(), Some(usize::MAX), None, Some(receipt))
-    }
-
-    /// Queues a tell even if all budgets are used up, for a caller that can neither wait nor take it back.
-    #[cfg(feature = "atomr")]
-    pub(crate) fn push_over_budget(
-        &self,
-        tell: &impl Claim,
-        receipt: Option<&Receipt>,
-    ) -> Result<Pushed, Refused> {
-        self.try_push(tell, tell.tell().encoded_len(), None, None, receipt)
-    }
-
-    /// Counts tells as accepted and lost that such a caller could not queue.
-    #[cfg(feature = "atomr")]
-    pub(crate) fn count_unqueued(&self, loss: &Loss) {
-        let totals = &mut self.queue.lock().totals;
-        totals.unqueued_frames += loss.frames;
-        totals.accepted_bytes += loss.bytes;
-        totals.lost[loss.reason as usize].frames += loss.frames;
-        totals.lost[loss.reason as usize].bytes += loss.bytes;
-    }
-
-    /// Queues a tell, unless `ahead` bytes or more are unsent, or a budget is used up. If `ahead` is `None`, neither
-    /// limit counts. `reservation` is what the caller has reserved in the shared budgets and of the node's memory. Without it, the lane tries to
-    /// reserve what it needs.
-    fn try_push(
-        &self,
-        tell: &impl Claim,
-        len: usize,
-        ahead: Option<usize>,
-        reservation: Option<(Reservation<'_>, Charge)>,
-        receipt: Option<&Receipt>,
-    ) -> Result<Pushed, Refused> {
-        let (reservation, mut memory) = reservation.unzip();
-        let frame_len = frame::check_len(len).map_err(Refused::Frame)?;
-        let len = len + PREFIX;
-        let mut queue = self.queue.lock();
-        let mut encoded = None;
-        if len >= SMALL {
-            // A mutex is not fair. If a loop of large tells copied under it, all others would block their worker threads until the
-            // lane is full. The first check saves the copy of a tell that is refused.
-            let missing = self.check_limits(&mut queue, len, ahead)?;
-            if missing > 0 && reservation.is_none() {
-                self.try_reserve(&mut queue, missing, ahead.is_some())?;
-            }
-            drop(queue);
-            let mut buf = BytesMut::with_capacity(len);
-            frame::encode_tell(tell.tell(), frame_len, &mut buf);
-            encoded = Some(buf.freeze());
-            queue = self.queue.lock();
-        }
-        let q = &mut *queue;
-        let missing = self.check_limits(q, len, ahead)?;
-        if q.held == 0 && q.memory.missing(len) > 0 && memory.is_none() && ahead.is_some() {
-            memory = self.shared.memory.try_reserve(Class::QueuedTell, len);
-            if memory.is_none() {
-                q.totals.refused_full += 1;
-                return Err(Refused::Full(BudgetScope::Memory));
-            }
-        }
-        if missing > 0 {
-            let reserved = match reservation {
-                None => self.try_reserve(q, missing, ahead.is_some())?,
-                reserved => reserved,
-            };
-            q.granted += reserved.map_or(0, Reservation::keep);
-        }
-        let is_empty = q.held == 0;
-        if !tell.claim(q.next, is_empty && !q.pace.is_held) {
-            self.freed(queue);
-            return Err(Refused::Moved);
-        }
-        if is_empty {
-            q.pace.update(q.acked, q.next + 1);
-        }
-        if let Some(receipt) = receipt {
-            q.receipts.add(q.next, receipt);
-        }
-        match encoded {
-            Some(frame) => q.append_large(frame),
-            None => q.append(tell.tell(), frame_len, len),
-        }
-        q.held += len;
-        q.memory.grow(q.held, memory, &self.shared.memory);
-        let before = q.totals.accepted_bytes;
-        q.totals.accepted_bytes += len as u64;
-        let units = (q.totals.accepted_bytes / UNIT - before / UNIT) as usize;
-        let wake = match q.writer {
-            Writer::Busy => Wake::Nobody,
-            Writer::None if q.next - q.sent > 1 => Wake::Nobody,
-            Writer::None => Wake::Driver,
-            Writer::Waiting => {
-                q.writer = Writer::Busy;
-                drop(queue);
-                self.ready.notify_one();
-                Wake::Writer
-            }
-        };
-        Ok(Pushed { wake, units })
-    }
-
-    /// Checks the lane's own limits for a frame of `len` bytes. Returns for how many bytes it needs grants.
-    #[inline(always)]
-    fn check_limits(
-        &self,
-        q: &mut Queue,
-        len: usize,
-        ahead: Option<usize>,
-    ) -> Result<usize, Refused> {
-        if q.closed || q.quarantined {
-            return Err(if q.closed { Refused::Closed } else { Refused::Quarantined });
-        }
-        let limited = ahead.is_some();
-        if ahead.is_some_and(|ahead| q.unsent() >= ahead) {
-            return Err(Refused::Full(BudgetScope::Lane));
-        }
-        let held = q.held + len;
-        let missing = held.saturating_sub(CHUNK + q.granted);
-        let uncharged = q.memory.missing(held);
-        let scope = if !limited || q.held == 0 {
-            return Ok(missing);
-        } else if held > self.budget {
-            BudgetScope::Lane
-        } else if missing > 0 && self.shared.is_over_share() {
-            BudgetScope::Node
-        } else if uncharged > 0 && !self.shared.memory.has_room(uncharged) {
-            BudgetScope::Memory
-        } else {
-            return Ok(missing);
-        };
-        q.totals.refused_full += 1;
-        // A sender that waits needs this lane to drain, and no grant would help it.
-        Err(Refused::Full(if ahead == Some(AHEAD) { BudgetScope::Lane } else { scope }))
-    }
-
-    /// Reserves grants for `missing` bytes. A push that is not `limited` goes on without them if there are none.
-    fn try_reserve(
-        &self,
-        q: &mut Queue,
-        missing: usize,
-        limited: bool,
-    ) -> Result<Option<Reservation<'_>>, Refused> {
-        match self.shared.try_reserve(missing) {
-            Err(scope) if limited => {
-                q.totals.refused_full += 1;
-                Err(Refused::Full(scope))
-            }
-            reserved => Ok(reserved.ok()),
-        }
-    }
-
-    /// Like [`push_when_ready`](Self::push_when_ready), but is [full](Refused::Full) where that would wait.
-    #[inline]
-    pub(crate) fn push_if_ready(&self, tell: &impl Claim, len: usize) -> Result<Pushed, Refused> {
-        if self.turn.available_permits() == 0 {
-            return Err(Refused::Full(BudgetScope::Lane));
-        }
-        self.try_push(tell, len, Some(AHEAD), None, None)
-    }
-
-    /// Like [`push`](Self::push), but waits while there is no capacity, or while earlier senders wait.
-    pub(crate) async fn push_when_ready(
-        &self,
-        tell: &impl Claim,
-        len: usize,
-    ) -> Result<Pushed, Refused> {
-        // Without budget it would not join the queue, and be polled again for each tell before it.
-        let _turn = unconstrained(self.turn.acquire()).await?;
-        let mut reserving = pin!(self.reserve(len + PREFIX));
-        let mut reservation = None;
-        loop {
-            // Created before the attempt, so that no change after it is missed.
-            let progress = self.progress.notified();
-            let scope = match self.try_push(tell, len, Some(AHEAD), reservation.take(), None) {
-                Err(Refused::Full(scope)) => scope,
-                done => return done,
-            };
-            let lane_is_full = scope == BudgetScope::Lane;
-            if lane_is_full {
-                // The lane itself is full. Leaves the queue in the shared budgets, so that other lanes can
-                // have the capacity.
-                reserving.set(self.reserve(len + PREFIX));
-            }
-            tokio::select! {
-                biased;
-                reserved = &mut reserving, if !lane_is_full => reservation = Some(reserved?),
-                () = progress => {}
-            }
-        }
-    }
-
-    async fn reserve(&self, len: usize) -> Result<(Reservation<'_>, Charge), AcquireError> {
-        let grants = self.shared.reserve(len).await?;
-        Ok((grants, self.shared.memory.reserve(Class::QueuedTell, len).await))
     }
 
     /// Attaches the writer of a new connection. It begins at `resume`, the sequence number that the peer
