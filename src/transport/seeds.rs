@@ -20,6 +20,9 @@ use crate::error::AssociationError;
 use crate::peer::PeerCore;
 use crate::telemetry::event::Event;
 use crate::wire::address::{Address, AddressError, Incarnation};
+use lost::LostMembers;
+
+mod lost;
 
 /// How often an absent seed is tried, and a name is resolved that leads to no member.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,15 +35,6 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Limits the handshakes for a name with many records.
 const MAX_PROBES: usize = 32;
-
-/// How many lost members are looked for. One of the other side is enough to end a partition.
-#[cfg(any(feature = "foca", feature = "chitchat"))]
-const MAX_LOST: usize = 4;
-
-/// For so long a lost member is tried as often as a seed. Then the interval grows by an eighth of the time, up to the maximum,
-/// because most lost members are gone for good, and a dial without a response takes some 40 kB.
-const RECENTLY_LOST: Duration = Duration::from_secs(180);
-const MAX_LOST_INTERVAL: Duration = Duration::from_secs(120);
 
 impl ClusterTransport {
     /// Starts discovering the nodes at `seeds`, for a membership protocol of your own. Each seed is `host:port` or a full
@@ -85,19 +79,11 @@ pub struct Seeds {
     discovery: Weak<dyn Discovery>,
     /// The records of each name. They stay while it cannot be resolved.
     names: BTreeMap<Address, Entry<Vec<Address>>>,
-    /// The latest first.
-    lost: VecDeque<Lost>,
+    lost: LostMembers,
     records: BTreeMap<Address, Entry<Found>>,
     tasks: JoinSet<Done>,
     absent: VecDeque<Address>,
     began: Instant,
-}
-
-/// A former member that serves as a seed.
-struct Lost {
-    member: Address,
-    since: Instant,
-    until: Option<Instant>,
 }
 
 /// Something that is found out again and again.
@@ -159,7 +145,7 @@ impl Seeds {
             registry: Arc::clone(&transport.0.registry),
             discovery: transport.0.discovery.clone(),
             names: BTreeMap::new(),
-            lost: VecDeque::new(),
+            lost: LostMembers::default(),
             records: BTreeMap::new(),
             tasks: JoinSet::new(),
             absent: VecDeque::new(),
@@ -171,14 +157,10 @@ impl Seeds {
         self.names.entry(seed).or_insert_with(Entry::new);
     }
 
-    /// Treats a lost member as a seed until it is a member again, or `limit` has passed. The real seeds may be dead, or all on
-    /// one side of a partition.
+    /// Treats a lost member as a seed until it is a member again, or `limit` has passed.
     #[cfg(any(feature = "foca", feature = "chitchat"))]
     pub(crate) fn look_for(&mut self, member: Address, limit: Option<Duration>) {
-        self.lost.retain(|lost| lost.member != member);
-        self.lost.truncate(MAX_LOST - 1);
-        let until = limit.map(crate::util::tasks::after);
-        self.lost.push_front(Lost { member, since: Instant::now(), until });
+        self.lost.add(member, Instant::now(), limit.map(crate::util::tasks::after));
         self.update_records();
     }
 
@@ -314,9 +296,8 @@ impl Seeds {
     /// `None` if the node shuts down.
     fn start_due(&mut self, is_member: &impl Fn(&Address) -> bool) -> Option<()> {
         let discovery = self.discovery.upgrade().filter(|_| self.registry.node.is_running())?;
-        let (now, lost) = (Instant::now(), self.lost.len());
-        self.lost.retain(|lost| !is_member(&lost.member) && lost.until.is_none_or(|at| now < at));
-        if self.lost.len() < lost {
+        let now = Instant::now();
+        if self.lost.prune(now, is_member) {
             self.update_records();
         }
         let Self { registry, names, records, tasks, absent, .. } = self;
@@ -372,7 +353,7 @@ impl Seeds {
         let own = &self.registry.node.address;
         let mut known = std::mem::take(&mut self.records);
         let of_names = self.names.values().flat_map(|name| name.value.iter().flatten());
-        for record in of_names.chain(self.lost.iter().map(|lost| &lost.member)) {
+        for record in of_names.chain(self.lost.addresses()) {
             let new = || {
                 // Most often a numeric seed is the advertised address. A connection to it then saves the probe.
                 let was_connected = |peer: Arc<PeerCore>| peer.status().associations > 0;
@@ -408,9 +389,9 @@ impl Seeds {
             if is_starting {
                 entry.due = Some(Instant::now() + STARTING_INTERVAL);
             }
-            if let Some(lost) = self.lost.iter().find(|lost| !is_seed && lost.member == *record) {
-                let longer = lost.since.elapsed().saturating_sub(RECENTLY_LOST) / 8;
-                entry.due = entry.due.map(|due| due + longer.min(MAX_LOST_INTERVAL));
+            if !is_seed {
+                let backoff = self.lost.backoff(record, Instant::now());
+                entry.due = entry.due.map(|due| due + backoff);
             }
             return;
         };
