@@ -45,6 +45,8 @@ pub(crate) struct Requests {
 /// Why a batch is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
+    #[error("its opening announces {0} bytes, and must have {expected}", expected = 1 + OPENING)]
+    Opening(usize),
     #[error("it announces {0} calls, and may have 1 to {MAX_CALLS}")]
     Count(u8),
     #[error("a request announces {0} bytes, and may have 1 to {MAX_MESSAGE}")]
@@ -55,6 +57,10 @@ pub(crate) enum Malformed {
     TooLong,
     #[error("a request is of kind {0}, which no batch may hold")]
     Kind(u8),
+    #[error("it ends, or is reset, within request {0}")]
+    Incomplete(Index),
+    #[error("it cancels call {0} twice, or no batch has such a call")]
+    Cancellation(Index),
 }
 
 impl Requests {

@@ -3,6 +3,7 @@
 
 mod abuse;
 mod again;
+mod batches;
 mod floods;
 mod log;
 mod victim;

@@ -17,7 +17,7 @@ use crate::peer::PeerCore;
 use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::pipeline::Pipeline;
 use crate::peer::pipeline::table::Entry;
-use crate::wire::batch::{OPENING, read_opening};
+use crate::wire::batch::{Malformed, OPENING, read_opening};
 use crate::wire::bidi::{Kind, announced};
 use crate::wire::frame::PREFIX;
 
@@ -36,8 +36,11 @@ pub(super) async fn serve<L: BackendLink>(
     let (Some(kind), Some(len)) = (Kind::from_byte(kind), announced(prefix)) else { return };
     match kind {
         Kind::Batch | Kind::Moved => {
+            if len != 1 + OPENING {
+                return batch::server::log_malformed(&shared.peer.address, Malformed::Opening(len));
+            }
             let mut fields = [0; OPENING];
-            if len != 1 + OPENING || read_exact(&mut arriving, &mut fields[..]).await.is_err() {
+            if read_exact(&mut arriving, &mut fields[..]).await.is_err() {
                 return;
             }
             let (id, number) = read_opening(fields);

@@ -20,6 +20,7 @@ use crate::node_state::decisions::log_decision;
 use crate::node_state::memory::Charge;
 use crate::peer::limits::Held;
 use crate::util::tasks::{after_ready_tasks, until};
+use crate::wire::address::Address;
 use crate::wire::batch::{
     BatchId, HEAD, Index, MAX_CALLS, MAX_MESSAGE, Malformed, Requests, put_opening,
 };
@@ -59,6 +60,7 @@ impl Calls {
         &mut self,
         cx: &mut Context<'_>,
         arriving: &mut impl ReceiveHalf,
+        peer: &Address,
     ) -> Poll<()> {
         let mut indices = [0; MAX_CALLS];
         loop {
@@ -66,8 +68,10 @@ impl Calls {
             if ready!(arriving.poll_read(cx, &mut read)).is_err() || read.filled().is_empty() {
                 return Poll::Ready(());
             }
-            for index in read.filled().iter().map(|index| usize::from(*index)) {
+            for &call in read.filled() {
+                let index = usize::from(call);
                 if self.cancelled.get(index) != Some(&false) {
+                    log_malformed(peer, Malformed::Cancellation(call));
                     return Poll::Ready(());
                 }
                 self.cancelled[index] = true;
@@ -83,6 +87,10 @@ impl Drop for Calls {
     }
 }
 
+pub(crate) fn log_malformed(peer: &Address, reason: Malformed) {
+    log_decision!(%peer, %reason, "dropping a malformed batch of calls");
+}
+
 /// Serves a batch of `count` calls. Dropping this cancels them, except those whose responses have moved.
 pub(crate) async fn serve<C: Callee>(
     callee: C,
@@ -91,19 +99,23 @@ pub(crate) async fn serve<C: Callee>(
     mut arriving: <C::Link as BackendLink>::ReceiveHalf,
 ) -> Option<()> {
     let negotiated = callee.negotiated();
-    let log_malformed = |reason: &Malformed| {
-        log_decision!(peer = %negotiated.peer.address, %reason, "dropping a malformed batch of calls");
-    };
-    let mut requests = Requests::new(count).inspect_err(log_malformed).ok()?;
+    let peer = &negotiated.peer.address;
+    let mut requests = Requests::new(count).map_err(|reason| log_malformed(peer, reason)).ok()?;
     let (responses, finished) = mpsc::unbounded_channel();
     let (mut calls, mut index) = (Vec::with_capacity(count.into()), 0);
     let at = Instant::now();
     while requests.has_next() {
+        let log_early_end = |error: &BidiError| {
+            if matches!(error, BidiError::Reset(_)) {
+                log_malformed(peer, Malformed::Incomplete(index));
+            }
+        };
         let mut head = [0; HEAD];
-        read_exact(&mut arriving, &mut head[..]).await.ok()?;
-        let (tier, len) = requests.read_head(head).inspect_err(log_malformed).ok()?;
+        read_exact(&mut arriving, &mut head[..]).await.inspect_err(log_early_end).ok()?;
+        let (tier, len) =
+            requests.read_head(head).map_err(|reason| log_malformed(peer, reason)).ok()?;
         let charge = negotiated.peer.memory.admit_call(tier, len);
-        let message = receive(&mut arriving, len).await.ok()?.freeze();
+        let message = receive(&mut arriving, len).await.inspect_err(log_early_end).ok()?.freeze();
         match charge {
             None => {
                 let held = reject(&callee, CallError::TooMany);
@@ -119,7 +131,7 @@ pub(crate) async fn serve<C: Callee>(
         for call in calls {
             // Under overload the wait for a turn is long, and callers give up meanwhile.
             if has_waited
-                && poll_fn(|cx| Poll::Ready(running.poll_cancellations(cx, &mut arriving)))
+                && poll_fn(|cx| Poll::Ready(running.poll_cancellations(cx, &mut arriving, peer)))
                     .await
                     .is_ready()
             {
@@ -135,7 +147,7 @@ pub(crate) async fn serve<C: Callee>(
             has_waited = turn.count().await;
         }
         drop((turn, responses));
-        poll_fn(|cx| running.poll_cancellations(cx, &mut arriving)).await;
+        poll_fn(|cx| running.poll_cancellations(cx, &mut arriving, peer)).await;
     };
     tokio::select! {
         biased;
