@@ -55,6 +55,7 @@ pub mod secret {}
 /// [interceptors]: crate::manual::guide#context-and-interceptors
 /// [limits]: crate::ConfigBuilder::max_calls
 /// [observability]: crate::manual#further-pages
+/// [memory]: crate::manual#further-pages
 /// [overload]: crate::manual#further-pages
 /// [secret]: crate::manual::secret
 /// [throughput]: crate::manual#further-pages

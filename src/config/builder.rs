@@ -212,8 +212,8 @@ impl ConfigBuilder {
     /// The limit has no effect while less than about a third of it is in use. Beyond that, the peers and
     /// methods that hold the most wait first. A total that you set also bounds [`Config::peer_capacity`].
     ///
-    /// The limit assumes that peers run a version newer than 0.1.0, are not hostile, and have no more `tell_lanes` than this
-    /// node. It does not cover the application's own memory, or the calls that this node makes. See `docs/memory.md`.
+    /// The limit assumes that peers are not hostile, and have no more `tell_lanes` than this node. Peers on 0.1.5 or earlier can
+    /// exceed it. It does not cover the application's own memory, or the calls that this node makes. See `docs/memory.md`.
     pub fn total_memory(mut self, bytes: u64) -> Self {
         self.0.memory_range = MemoryRange::exactly(bytes);
         let tunes_windows = self.0.window_limit == MAX_EXTRA;
