@@ -9,8 +9,10 @@ use super::permits::{Permit, Pool, Sizes};
 use crate::backend::{BackendLink, DynLink, ReceiveHalf, SendHalf, StreamMonitor, Traffic};
 use crate::config::Config;
 use crate::error::AssociationError;
+use crate::node_state::decisions::log_decision;
 use crate::telemetry::stats::ConnectionInfo;
 use crate::util::tasks::BoxFuture;
+use crate::wire::address::Address;
 use crate::wire::bidi::{Concurrency, Tier};
 use crate::wire::control::{Extensions, Greeting, OWN_STREAMS, TIERS};
 
@@ -29,8 +31,12 @@ pub(crate) trait DynCallerLink: Send + Sync {
     /// Opens the stream of a call, or of a batch.
     fn open_call(&self) -> BoxFuture<'_, Result<CallStream, AssociationError>>;
 
-    /// Opens a byte stream, within the peer's limits.
-    fn open_stream(&self, tier: Tier) -> BoxFuture<'_, Result<Opened, AssociationError>>;
+    /// Opens a byte stream, within the limits of `peer`.
+    fn open_stream<'a>(
+        &'a self,
+        peer: &'a Address,
+        tier: Tier,
+    ) -> BoxFuture<'a, Result<Opened, AssociationError>>;
 }
 
 pub(crate) type CallStream = (Box<dyn SendHalf>, Box<dyn ReceiveHalf>);
@@ -38,15 +44,23 @@ pub(crate) type CallStream = (Box<dyn SendHalf>, Box<dyn ReceiveHalf>);
 /// Waits for a permit of one of the peer's limits, unless `link` ends first.
 pub(crate) async fn admit(
     link: &dyn DynCallerLink,
+    peer: &Address,
     limit: Option<&Pool>,
     tier: Tier,
 ) -> Result<Option<Permit>, AssociationError> {
     let Some(pool) = limit else { return Ok(None) };
     // Boxed, to keep the future of every call small.
     Box::pin(async {
+        let log_wait = || {
+            log_decision!(
+                %peer,
+                state = pool.describe(tier, None),
+                "an outgoing call or stream waits for the peer's lower limit"
+            );
+        };
         tokio::select! {
             biased;
-            permit = pool.acquire(tier) => Ok(Some(permit)),
+            permit = pool.acquire_or_report(tier, log_wait) => Ok(Some(permit)),
             reason = async { link.closed().await } => Err(reason),
         }
     })
@@ -165,9 +179,13 @@ impl<L: BackendLink> DynCallerLink for CallerLink<L> {
         })
     }
 
-    fn open_stream(&self, tier: Tier) -> BoxFuture<'_, Result<Opened, AssociationError>> {
+    fn open_stream<'a>(
+        &'a self,
+        peer: &'a Address,
+        tier: Tier,
+    ) -> BoxFuture<'a, Result<Opened, AssociationError>> {
         Box::pin(async move {
-            let permit = admit(self, self.streams.as_ref(), tier).await?;
+            let permit = admit(self, peer, self.streams.as_ref(), tier).await?;
             let (mut out, arriving) = self.link.open_bidi().await?;
             out.set_traffic(Traffic::ByteStream);
             let raw = RawStream::new(&self.link, (out, arriving), self.extensions);

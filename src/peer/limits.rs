@@ -13,13 +13,15 @@ use super::backlog::Backlog;
 use super::watchdog::Watchdog;
 use crate::config::{Config, MAX_IN_FLIGHT};
 use crate::node_state::NodeState;
+use crate::node_state::decisions::log_decision;
 use crate::node_state::memory::{Backstop, Charge, Holder, PeerMemory};
 use crate::peer::inbound::{Grant, LargeFrames};
-use crate::peer::permits::{NameId, Permit, Pool, Sizes};
+use crate::peer::permits::{BrakeChange, NameId, Permit, Pool, Sizes};
 use crate::peer::transfers::Transfer;
 use crate::telemetry::stats::CallStats;
 use crate::util::sync::Mutex;
 use crate::wire::MAX_FRAME;
+use crate::wire::address::Address;
 use crate::wire::bidi::Tier;
 use crate::wire::control::Extensions;
 use crate::wire::frame::CHUNK;
@@ -68,8 +70,12 @@ pub(crate) struct CallLimits {
     pub(crate) count: AtomicU64,
     /// Capacity for large messages. Each lets about one largest frame be in flight, so in a backlog the first messages arrive in time.
     budgets: [LargeFrames; BUDGETS],
-    methods: Mutex<HashMap<Box<str>, Arc<CallsOfName>>>,
+    methods: Arc<Methods>,
+    /// For the log.
+    peer: Address,
 }
+
+type Methods = Mutex<HashMap<Box<str>, Arc<CallsOfName>>>;
 
 /// For outermost calls, nested ones, and Raft's.
 const BUDGETS: usize = 3;
@@ -176,7 +182,7 @@ pub(crate) fn stream_permits(limit: u32) -> Sizes {
 }
 
 impl Limits {
-    pub(crate) fn new(node: &NodeState) -> Self {
+    pub(crate) fn new(node: &NodeState, peer: &Address) -> Self {
         let config = &node.config;
         let streams = StreamLimits {
             opened: Pool::new(stream_permits(config.max_streams)),
@@ -188,11 +194,8 @@ impl Limits {
         };
         Self {
             large_failed: Mutex::default(),
-            outgoing: CallLimits::new(Pool::with_brake(call_permits(config), config.max_calls)),
-            incoming: CallLimits::new(Pool::new(Sizes::of_calls(
-                config.peak_calls,
-                config.peak_calls,
-            ))),
+            outgoing: CallLimits::outgoing(config, peer),
+            incoming: CallLimits::incoming(config, peer),
             streams,
             watchdog: Watchdog::new(&node.application),
             backlog: Arc::default(),
@@ -270,9 +273,24 @@ impl Limits {
 }
 
 impl CallLimits {
-    fn new(permits: Pool) -> Self {
+    fn outgoing(config: &Config, peer: &Address) -> Self {
+        let methods = Arc::<Methods>::default();
+        let log = {
+            let peer = peer.clone();
+            let methods = Arc::clone(&methods);
+            move |change: BrakeChange<'_>| log_brake(&peer, &methods, change)
+        };
+        Self::new(Pool::with_brake(call_permits(config), config.max_calls, log), methods, peer)
+    }
+
+    fn incoming(config: &Config, peer: &Address) -> Self {
+        let permits = Pool::new(Sizes::of_calls(config.peak_calls, config.peak_calls));
+        Self::new(permits, Arc::default(), peer)
+    }
+
+    fn new(permits: Pool, methods: Arc<Methods>, peer: &Address) -> Self {
         let budgets = std::array::from_fn(|_| LargeFrames::new(CHUNK, MAX_FRAME));
-        Self { permits, count: AtomicU64::new(0), budgets, methods: Mutex::default() }
+        Self { permits, count: AtomicU64::new(0), budgets, methods, peer: peer.clone() }
     }
 
     pub(crate) fn calls_of(&self, name: &str) -> Arc<CallsOfName> {
@@ -306,6 +324,11 @@ impl CallLimits {
         }
     }
 
+    /// The capacity for large messages that all names share, for the log.
+    pub(crate) fn describe_capacity(&self, tier: Tier) -> String {
+        format!("large messages in flight hold {}", self.budget(tier))
+    }
+
     /// Waits for capacity to send `message`.
     pub(crate) async fn hold(
         &self,
@@ -318,6 +341,15 @@ impl CallLimits {
         let mut held = Held::small(message, Some(permit));
         if len > CHUNK {
             let own = of_name.to_send.get_or_init(|| LargeFrames::new(CHUNK, BYTES_PER_NAME));
+            if !self.budget(tier).has_capacity(len) && !own.has_capacity(len) {
+                log_decision!(
+                    peer = %self.peer,
+                    method = &*of_name.name,
+                    bytes = len,
+                    state = self.describe_capacity(tier),
+                    "a large request or response waits for capacity"
+                );
+            }
             let grant = tokio::select! {
                 biased;
                 grant = self.budget(tier).grant(len) => grant,
@@ -326,6 +358,19 @@ impl CallLimits {
             held._capacity = grant.map(|grant| Box::new((grant, Arc::clone(of_name))));
         }
         held
+    }
+}
+
+fn log_brake(peer: &Address, methods: &Methods, change: BrakeChange<'_>) {
+    let method = || {
+        let methods = methods.lock();
+        methods.values().find(|method| method.id == change.name).map(|method| method.name.clone())
+    };
+    let state = change.queue;
+    if change.is_applied {
+        log_decision!(%peer, method = method().as_deref(), %state, "applying the brake to outgoing calls");
+    } else {
+        log_decision!(%peer, method = method().as_deref(), %state, "lifting the brake from outgoing calls");
     }
 }
 

@@ -16,6 +16,7 @@ mod queue;
 mod tests;
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::iter::successors;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -97,6 +98,16 @@ type Key = (usize, Option<NameId>);
 
 type Waiter = oneshot::Sender<Permit>;
 
+/// The brake of a name was applied or lifted.
+pub(crate) struct BrakeChange<'a> {
+    pub(crate) name: NameId,
+    pub(crate) is_applied: bool,
+    /// The numbers of its queue, for the log.
+    pub(crate) queue: &'a dyn fmt::Display,
+}
+
+type OnBrakeChange = Box<dyn Fn(BrakeChange<'_>) + Send>;
+
 #[derive(Clone)]
 pub(crate) struct Pool(Arc<Mutex<State>>);
 
@@ -106,6 +117,7 @@ struct State {
     used: Sizes,
     /// To how many calls a name's brake holds it.
     brake_limit: Option<u32>,
+    on_brake_change: Option<OnBrakeChange>,
     granted: u64,
     tickets: u64,
     queues: foldhash::HashMap<Key, Queue<Waiter>>,
@@ -131,9 +143,18 @@ impl Pool {
         Self(Arc::new(Mutex::new(State { sizes, ..State::default() })))
     }
 
-    /// A name whose calls overload the peer gets only `limit` of its permits.
-    pub(crate) fn with_brake(sizes: Sizes, limit: u32) -> Self {
-        Self(Arc::new(Mutex::new(State { sizes, brake_limit: Some(limit), ..State::default() })))
+    /// A name whose calls overload the peer gets only `limit` of its permits. `on_change` runs under the pool's lock.
+    pub(crate) fn with_brake(
+        sizes: Sizes,
+        limit: u32,
+        on_change: impl Fn(BrakeChange<'_>) + Send + 'static,
+    ) -> Self {
+        Self(Arc::new(Mutex::new(State {
+            sizes,
+            brake_limit: Some(limit),
+            on_brake_change: Some(Box::new(on_change)),
+            ..State::default()
+        })))
     }
 
     /// Permits that are in use stay valid.
@@ -153,7 +174,16 @@ impl Pool {
         self.wait_for_ever((part_of(tier), None)).await
     }
 
-    /// The same in the queue of `name`. Cancel-safe.
+    /// Like [`acquire`](Self::acquire), and calls `on_wait` if no permit is free. Cancel-safe.
+    pub(crate) async fn acquire_or_report(&self, tier: Tier, on_wait: impl FnOnce()) -> Permit {
+        if let Some(permit) = self.try_acquire(tier) {
+            return permit;
+        }
+        on_wait();
+        self.acquire(tier).await
+    }
+
+    /// Like [`acquire`](Self::acquire), in the queue of `name`. Cancel-safe.
     pub(crate) async fn acquire_as(&self, name: NameId) -> Permit {
         self.wait_for_ever((SHARED, Some(name))).await
     }
@@ -244,10 +274,10 @@ impl Pool {
         vacancy.await;
     }
 
-    /// A call that `began` then has missed its deadline at the peer. Returns whether that has applied or lifted the brake.
-    pub(crate) fn on_deadline_passed(&self, tier: Tier, name: NameId, began: Instant) -> bool {
+    /// A call that `began` then has missed its deadline at the peer.
+    pub(crate) fn on_deadline_passed(&self, tier: Tier, name: NameId, began: Instant) {
         let (mut state, key) = (self.0.lock(), (part_of(tier), Some(name)));
-        let Some(limit) = state.brake_limit else { return false };
+        let Some(limit) = state.brake_limit else { return };
         let has_changed = state.update(key, |queue| {
             let before = queue.brake.limit();
             queue.on_deadline_passed(began, limit, Instant::now());
@@ -256,7 +286,6 @@ impl Pool {
         if has_changed {
             self.dispatch(state, key);
         }
-        has_changed
     }
 
     /// The numbers that decide on the calls of `name`, for the log.
@@ -366,8 +395,15 @@ impl State {
         if let Some(turn) = turn(queue) {
             self.turns.remove(&turn);
         }
+        let was_applied = queue.brake.limit().is_some();
         let result = change(queue);
         self.turns.extend(turn(queue));
+        let is_applied = queue.brake.limit().is_some();
+        if is_applied != was_applied
+            && let (Some(on_change), Some(name)) = (&self.on_brake_change, name)
+        {
+            on_change(BrakeChange { name, is_applied, queue });
+        }
         result
     }
 }

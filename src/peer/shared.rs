@@ -261,7 +261,7 @@ impl PeerCore {
     }
 
     pub(crate) fn limits(&self) -> &Limits {
-        self.limits.get_or_init(|| Box::new(Limits::new(&self.node)))
+        self.limits.get_or_init(|| Box::new(Limits::new(&self.node, &self.address)))
     }
 
     /// `None` if there has been no call or byte stream.

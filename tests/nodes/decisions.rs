@@ -1,9 +1,11 @@
 //! At the level DEBUG, a node says why it sheds or holds back a call.
+//!
+//! The tests share each line's rate limit, so no test may cause many of the lines that another one expects.
 
 use std::future::pending;
 use std::time::Duration;
 
-use cluster_quic::{ClusterTransport, Feed, Method};
+use cluster_quic::{ClusterTransport, Feed, Method, StreamError};
 use futures_util::future::join_all;
 use futures_util::stream;
 use kit::Log;
@@ -62,6 +64,51 @@ async fn a_caller_says_why_its_calls_wait() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_caller_says_when_it_applies_and_lifts_the_brake() {
+    const GET: Method<bool, ()> = Method::new("kv/get");
+    let (log, _guard) = Log::begin(tracing::Level::DEBUG);
+    let [caller, callee] = in_process(|config| config);
+    GET.serve(&callee, async |_, hangs| if hangs { pending().await } else { Ok(()) }).unwrap();
+    let call = |hangs| GET.call(&caller, callee.address(), &hangs).within(SECOND);
+    call(false).await.unwrap();
+    join_all((0..400).map(|_| call(true))).await;
+    sleep(SECOND).await;
+    assert_explains(
+        &log,
+        &callee,
+        &[
+            ("applying the brake", "method=\"kv/get\""),
+            ("applying the brake", "braked to 256 in flight"),
+            ("lifting the brake", "this queue has 0 in flight"),
+        ],
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_says_why_a_large_request_waits() {
+    const PUT: Method<ByteBuf, ()> = Method::new("blob/put");
+    let (log, _guard) = Log::begin(tracing::Level::DEBUG);
+    let [caller, callee] = in_process(|config| config);
+    PUT.serve(&callee, async |_, _| Ok(())).unwrap();
+    let blob = ByteBuf::from(vec![0; 9 << 20]);
+    join_all((0..3).map(|_| PUT.call(&caller, callee.address(), &blob))).await;
+    assert_explains(&log, &callee, &[("waits for capacity", "of 16777216 bytes")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_says_why_its_stream_does_not_open() {
+    let (log, _guard) = Log::begin(tracing::Level::DEBUG);
+    let [opener, server] = in_process(|config| config.max_streams(1));
+    let keep_open = async |_stream| pending::<()>().await;
+    server.on_stream("log", keep_open).unwrap();
+    let peer = opener.peer(server.address()).unwrap();
+    let _open = peer.open_stream("log").await.unwrap();
+    assert!(matches!(peer.open_stream("log").await, Err(StreamError::TooMany)));
+    let decisions = ["an outgoing stream waits for a permit", "was not opened in time"];
+    assert_explains(&log, &server, &decisions.map(|decision| (decision, "1 of 1 permits in use")));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_says_what_it_does_for_lack_of_memory() {
     const ROWS: Feed<(), ByteBuf> = Feed::new("rows");
     let (log, _guard) = Log::begin(tracing::Level::DEBUG);
@@ -71,7 +118,15 @@ async fn a_node_says_what_it_does_for_lack_of_memory() {
     let _stalled = join_all((0..40).map(subscribe)).await;
     sleep(SECOND).await;
     let _refused = join_all((0..1000).map(subscribe)).await;
-    let numbers = "of 268435456";
-    let decisions = ["pausing a feed until it is read", "refusing a stream for lack of memory"];
-    assert_explains(&log, &subscriber, &decisions.map(|decision| (decision, numbers)));
+    assert_explains(
+        &log,
+        &subscriber,
+        &[
+            ("pausing a feed until it is read", "are paused while the node uses more than 21"),
+            (
+                "refusing a stream for lack of memory",
+                "of 268435456; streams that hold less than 4194304",
+            ),
+        ],
+    );
 }

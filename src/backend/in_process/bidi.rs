@@ -13,6 +13,7 @@ use crate::backend::{
     BackendLink, BidiError, Ends, ReceiveHalf, SendHalf, StreamMonitor, Traffic, Waiting,
 };
 use crate::error::AssociationError;
+use crate::node_state::decisions::log_decision;
 use crate::node_state::memory::Charge;
 use crate::util::sync::Mutex;
 use crate::wire::flow::INITIAL_WINDOW;
@@ -145,7 +146,13 @@ impl SendHalf for InProcessSendHalf {
         let used = state.len.max(state.unread.len() * MIN_CHARGE);
         let window = match &state.memory {
             _ if state.is_window_lifted => usize::MAX,
-            Some(memory) if !memory.holder().has_room(PIECE as u64) => INITIAL_WINDOW as usize,
+            Some(memory) if !memory.holder().has_room(PIECE as u64) => {
+                log_decision!(
+                    state = memory.holder().describe(PIECE as u64),
+                    "holding a stream to its initial window for lack of memory"
+                );
+                INITIAL_WINDOW as usize
+            }
             _ => state.read_ahead.unwrap_or(self.end.link.0.window + 2 * PIECE),
         };
         if let capacity @ 1.. = window.saturating_sub(used) {

@@ -30,6 +30,7 @@ use tokio::time::Instant;
 use self::client::Options;
 use self::exchange::{CallResult, Exchange, Progress};
 use crate::error::{CallError, Limit};
+use crate::node_state::decisions::log_decision;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
 use crate::peer::batches::{Reply, Ticket};
@@ -224,7 +225,7 @@ impl<A> Call<A> {
                     progress.on_sent();
                     let on_limit = |limit| progress.on_limit(limit);
                     return Either::Left(
-                        ticket.map(move |reply| conclude(reply, of_name, on_limit)),
+                        ticket.map(move |reply| conclude(reply, peer, of_name, on_limit)),
                     );
                 }
                 Either::Right(Box::pin(async move {
@@ -259,11 +260,20 @@ impl<A> Call<A> {
 /// The payload of a batch's `reply`. If the call was shed, passes the limit to `on_limit`.
 fn conclude(
     reply: Reply,
+    peer: &Peer,
     of_name: &CallsOfName,
     on_limit: impl FnOnce(Limit),
 ) -> Result<Bytes, CallError> {
     attempt::conclude(reply?, of_name).map_err(|(error, limit)| {
         if error == CallError::TooMany {
+            // The numbers are in the peer's log.
+            log_decision!(
+                peer = %peer.address(),
+                method = &*of_name.name,
+                ?limit,
+                sent = true,
+                "an outgoing call was shed"
+            );
             on_limit(limit);
         }
         error
@@ -290,7 +300,7 @@ impl<A> Future for Call<A> {
             Running::Exchange(exchange) => ready!(exchange.poll(cx)),
             Running::Joined(ticket, measured, limit) => {
                 let reply = ready!(Pin::new(ticket).poll(cx));
-                let result = conclude(reply, of_name, |reached| *limit = Some(reached));
+                let result = conclude(reply, peer, of_name, |reached| *limit = Some(reached));
                 measured.end_if_failed(&result, outcome(this.options.typed));
                 result.map(|response| (response, std::mem::take(measured)))
             }

@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::messages::write_all;
 use crate::error::{CallError, StreamError};
+use crate::node_state::decisions::log_decision;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
 use crate::peer::caller_link::RawStream;
@@ -184,9 +185,18 @@ impl Peer {
         }
         // The error if the time runs out now.
         let mut late = StreamError::TooMany;
+        let limits = &peer.limits().streams;
+        let state = || limits.opened.describe(tier, None);
         let opened = async {
-            let limits = &peer.limits().streams;
-            let permit = limits.opened.acquire(tier).await;
+            let log_wait = || {
+                log_decision!(
+                    peer = %peer.address,
+                    name = &*name,
+                    state = state(),
+                    "an outgoing stream waits for a permit"
+                );
+            };
+            let permit = limits.opened.acquire_or_report(tier, log_wait).await;
             // The rest of a response has been admitted already.
             let charge = if is_reserved { None } else { Some(peer.memory.open_stream().await) };
             let mut tried = None;
@@ -201,7 +211,7 @@ impl Peer {
                 if !extensions.bidi || (context.has_values() && !extensions.services) {
                     return Err(StreamError::Unsupported);
                 }
-                let Ok((mut raw, of_link)) = link.open_stream(tier).await else {
+                let Ok((mut raw, of_link)) = link.open_stream(&peer.address, tier).await else {
                     tried = Some(Arc::downgrade(&link));
                     continue;
                 };
@@ -227,7 +237,15 @@ impl Peer {
                 StreamError::NotConnected(_) => {
                     StreamError::NotConnected(peer.status().why_not_connected())
                 }
-                late => late,
+                late => {
+                    log_decision!(
+                        peer = %peer.address,
+                        name = &*name,
+                        state = state(),
+                        "an outgoing stream was not opened in time"
+                    );
+                    late
+                }
             })
         })
     }

@@ -61,7 +61,10 @@ impl Backstop {
 
     /// Waits until it no longer [applies](Self::applies). Cancel-safe.
     pub(crate) async fn pause(&self) {
-        log_decision!(state = self.holder.describe(0), "pausing a handler for lack of memory");
+        log_decision!(
+            state = self.holder.describe_overfull(),
+            "pausing a handler for lack of memory"
+        );
         let _first = self.paused.lock().await;
         tokio::select! {
             biased;

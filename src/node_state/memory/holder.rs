@@ -81,6 +81,17 @@ impl Holder {
         )
     }
 
+    /// The numbers that decide whether it is [overfull](Self::is_overfull), for the log.
+    pub(crate) fn describe_overfull(&self) -> String {
+        format!(
+            "{self} hold {} bytes, and are paused while the node uses more than {}; it uses {} of {}",
+            self.held(),
+            self.overfull_at(),
+            self.account.usage.used.load(SeqCst),
+            self.account.total,
+        )
+    }
+
     /// How much of the account may be in use before this holder takes a message of `bytes`.
     fn threshold(&self, bytes: u64) -> Option<u64> {
         self.threshold_as(bytes.min(self.account.total / MESSAGE_FRACTION), bytes)
@@ -288,18 +299,23 @@ impl Charge {
 
     /// Grows to `wanted` bytes, or by at least half of what the holder's share allows.
     pub(crate) fn grow_towards(&mut self, wanted: u64) {
+        self.grow_towards_with_earned(wanted, 0);
+    }
+
+    /// Like [`grow_towards`](Self::grow_towards), but gets up to `earned` bytes as if this were its holder's only charge.
+    pub(crate) fn grow_towards_with_earned(&mut self, wanted: u64, earned: u64) {
         let mut more = wanted.saturating_sub(self.bytes);
         while more > 0 && !self.try_grow(more, self.holder.threshold_as(more, more)) {
             more /= 2;
         }
+        self.grow_alone_towards(wanted.min(earned));
         if self.bytes < wanted {
             let state = || self.holder.describe(wanted - self.bytes);
             log_decision!(state = state(), "granting a smaller window than the peer has requested");
         }
     }
 
-    /// Like [`grow_towards`](Self::grow_towards), but as if this were its holder's only charge.
-    pub(crate) fn grow_alone_towards(&mut self, wanted: u64) {
+    fn grow_alone_towards(&mut self, wanted: u64) {
         let more = wanted.saturating_sub(self.bytes);
         if more > 0 {
             let ceiling = self.holder.account.ceiling(self.holder.need, wanted);

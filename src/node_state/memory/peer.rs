@@ -1,5 +1,6 @@
 //! The holders that each peer has, and the admission of its calls and byte streams.
 
+use std::fmt;
 use std::sync::Arc;
 
 use super::holder::Name;
@@ -21,7 +22,7 @@ const MIN_CALLS_BYTES: u64 = 32 * 1024;
 #[derive(Debug)]
 pub(crate) struct PeerMemory {
     pub(crate) account: Arc<Account>,
-    address: Arc<Address>,
+    pub(crate) address: Arc<Address>,
     /// What its connections and their lanes take at least.
     pub(crate) connections: Arc<Holder>,
     /// The credit of its connections, and the bytes that have arrived with it.
@@ -138,7 +139,7 @@ impl PeerMemory {
         let charge = self.streams.try_charge(bytes).or_else(exceptionally);
         if charge.is_none() {
             log_decision!(
-                state = self.streams.describe(bytes),
+                state = format_args!("{}; {}", self.streams.describe(bytes), self.exception()),
                 "refusing a stream for lack of memory"
             );
         }
@@ -147,14 +148,49 @@ impl PeerMemory {
 
     /// Whether an admitted stream's handler may start. In a burst, the items of the streams before it may have filled the total since.
     pub(crate) fn may_start_stream(&self) -> bool {
-        !self.account.is_nearly_full() || self.may_exceed_share_of_streams()
+        let may_start = !self.account.is_nearly_full() || self.may_exceed_share_of_streams();
+        if !may_start {
+            log_decision!(
+                state = format_args!(
+                    "{} hold {} bytes, and the node uses {} of {}; {}",
+                    self.streams,
+                    self.streams.held(),
+                    self.account.used(),
+                    self.account.total,
+                    self.exception(),
+                ),
+                "refusing to start a stream's handler for lack of memory"
+            );
+        }
+        may_start
     }
 
     /// Responses and unsent items can fill the account beyond every share. A peer with few streams has not caused that, so it may
     /// still open some. One whose own items are unsent stops earlier, and so leaves room for the others.
     fn may_exceed_share_of_streams(&self) -> bool {
-        let (used, total) = (self.account.used(), self.account.total);
-        let limit_percent = if self.unsent_items.held() > total / 4 { 85 } else { 90 };
-        self.streams.held() < total / 64 && used < total / 100 * limit_percent
+        let exception = self.exception();
+        self.streams.held() < exception.held_bytes && self.account.used() < exception.used_bytes
+    }
+
+    fn exception(&self) -> Exception {
+        let total = self.account.total;
+        let used_percent = if self.unsent_items.held() > total / 4 { 85 } else { 90 };
+        Exception { held_bytes: total / 64, used_bytes: total / 100 * used_percent }
+    }
+}
+
+/// A peer's streams may exceed their share while they hold less than `held_bytes`, and the node uses less than `used_bytes`.
+struct Exception {
+    held_bytes: u64,
+    used_bytes: u64,
+}
+
+impl fmt::Display for Exception {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { held_bytes, used_bytes } = self;
+        write!(
+            f,
+            "streams that hold less than {held_bytes} pass while it uses less than {used_bytes}"
+        )
     }
 }

@@ -1,5 +1,6 @@
 //! Limits how much memory large frames from one peer take.
 
+use std::fmt;
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -35,9 +36,24 @@ impl LargeFrames {
         if len <= self.above {
             return None;
         }
-        let grains = u32::try_from(len.div_ceil(GRAIN)).unwrap_or(u32::MAX).min(self.all);
         // The semaphore is never closed.
-        Arc::clone(&self.capacity).acquire_many_owned(grains).await.ok()
+        Arc::clone(&self.capacity).acquire_many_owned(self.grains(len)).await.ok()
+    }
+
+    /// Whether a large frame of `len` bytes would get its capacity at once.
+    pub(crate) fn has_capacity(&self, len: usize) -> bool {
+        self.capacity.available_permits() >= self.grains(len) as usize
+    }
+
+    fn grains(&self, len: usize) -> u32 {
+        u32::try_from(len.div_ceil(GRAIN)).unwrap_or(u32::MAX).min(self.all)
+    }
+}
+
+impl fmt::Display for LargeFrames {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let all = self.all as usize;
+        write!(f, "{} of {} bytes", (all - self.capacity.available_permits()) * GRAIN, all * GRAIN)
     }
 }
 

@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::{CHUNK, Next, Refused, Wake};
+use crate::node_state::decisions::log_decision;
 use crate::node_state::memory::{Charge, Holder};
 use crate::telemetry::stats::GossipStats;
 use crate::util::sync::Mutex;
@@ -89,6 +90,7 @@ impl GossipQueue {
         let len = bytes.len() as u64;
         let budget =
             if self.memory.has_room(len) { self.budget } else { self.budget.min(LEAST_BUDGET) };
+        let lacks_memory = budget < self.budget && topic.held.bytes() + len > budget as u64;
         while topic.held.bytes() + len > budget as u64 && topic.pop().is_some() {
             q.stats.dropped += 1;
         }
@@ -97,6 +99,13 @@ impl GossipQueue {
         q.stats.accepted += 1;
         let wake = if q.writer.is_some() { Wake::Writer } else { Wake::Driver };
         drop(queue);
+        if lacks_memory {
+            log_decision!(
+                topic = name,
+                state = self.memory.describe(len),
+                "keeping only the newest gossip for lack of memory"
+            );
+        }
         if wake == Wake::Writer {
             self.ready.notify_one();
         }

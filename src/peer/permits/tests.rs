@@ -66,7 +66,7 @@ fn a_small_limit_is_exact() {
 
 #[test]
 fn a_brake_holds_back_only_its_own_name() {
-    let pool = Pool::with_brake(Sizes::exactly(8), 2);
+    let pool = Pool::with_brake(Sizes::exactly(8), 2, |_| {});
     let deadline = Instant::now() + Duration::from_secs(60);
     let admit = |n| pool.admit(Tier::OUTERMOST, name(n), deadline, None).now_or_never().flatten();
     let held = [1, 1, 1].map(|n| admit(n).unwrap());
@@ -77,6 +77,19 @@ fn a_brake_holds_back_only_its_own_name() {
         pool.describe(Tier::OUTERMOST, Some(name(1))),
         "3 of 8 permits in use; this queue has 3 in flight and 0 waiting; braked to 2 in flight"
     );
+}
+
+#[test]
+fn a_brake_is_reported_once_when_it_is_applied_and_once_when_it_is_lifted() {
+    let (changes, reported) = std::sync::mpsc::channel();
+    let pool = Pool::with_brake(Sizes::exactly(8), 2, move |change| {
+        changes.send((change.name, change.is_applied)).unwrap();
+    });
+    let held = take_all(&pool, Tier::OUTERMOST, name(1));
+    held.iter().for_each(|permit| permit.apply_brake());
+    assert_eq!(Vec::from_iter(reported.try_iter()), [(name(1), true)]);
+    drop(held);
+    assert_eq!(Vec::from_iter(reported.try_iter()), [(name(1), false)]);
 }
 
 #[test]

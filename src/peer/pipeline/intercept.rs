@@ -16,6 +16,7 @@ use super::gate::{Changed, Gate};
 use super::nesting;
 use super::table::{Registration, RequestKind};
 use crate::error::{CallError, ContextTooLarge, HandlerId};
+use crate::node_state::decisions::log_decision;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
 use crate::util::tasks::{BoxFuture, until};
@@ -239,6 +240,12 @@ impl Interceptor {
         let (by, outer_hooks) = outgoing.unzip();
         // A hook's own request must not wait for hooks to end.
         if self.lingering.is_full() && outer_hooks.unwrap_or(0) == 0 {
+            log_decision!(
+                peer = %subject.peer.address(),
+                name = &*subject.name,
+                state = format_args!("{MAX_LINGERING} hooks still run after their requests"),
+                "a request waits for the interceptor"
+            );
             rarely_until(by, self.lingering.has_room()).await?;
         }
         let request = Intercepted { subject: Arc::clone(subject), changed: None };

@@ -7,6 +7,7 @@ use super::shares::{Class, Policy, Priority, SPARSE};
 use super::totals::Load;
 use super::tuner::Tuner;
 use super::window::Windows;
+use crate::node_state::decisions::log_decision;
 use crate::node_state::memory::Charge;
 use crate::wire::flow::INITIAL_WINDOW;
 use crate::wire::frame::PIECE;
@@ -98,6 +99,10 @@ impl Account {
         let room = windows.room(&self.tuner, self.policy, self.outstanding()).min(PIECE as u64);
         match &self.memory {
             Some(memory) if !memory.holder().has_room(room) => {
+                log_decision!(
+                    state = memory.holder().describe(room),
+                    "holding a stream to its initial window for lack of memory"
+                );
                 room.min(INITIAL_WINDOW.saturating_sub(self.unacked()))
             }
             _ => room,

@@ -18,6 +18,7 @@ use super::state::{Flow, Job, Terms};
 use super::task::FlowTask;
 use crate::backend::{BidiError, ReceiveHalf};
 use crate::error::AssociationError;
+use crate::node_state::decisions::log_decision;
 use crate::node_state::memory::Charge;
 use crate::util::sync::Mutex;
 use crate::wire::flow::{INITIAL_WINDOW, Message};
@@ -389,11 +390,17 @@ impl Inbound {
             state.reported = state.consumed;
             self.flow.consumed(self.id, state.consumed);
         } else if keeps_up && state.stream.is_some() {
-            // For a slow reader, a larger window would only hold a longer backlog.
             let wanted = wanted.min(terms.max_window.saturating_sub(terms.base_window));
-            extra.grow_towards(wanted);
             // The windows of streams that have stalled must not starve one that has been read for long.
-            extra.grow_alone_towards(wanted.min(state.consumed / READ_PER_WINDOW));
+            extra.grow_towards_with_earned(wanted, state.consumed / READ_PER_WINDOW);
+        } else if !keeps_up && wanted > extra.bytes() {
+            // A larger window would only hold a longer backlog.
+            log_decision!(
+                peer = %terms.memory.address,
+                stream = self.id,
+                state = format_args!("{unread} of its {window} bytes are unread"),
+                "refusing a stream a larger window, because its reader is slow"
+            );
         }
         extra.bytes()
     }

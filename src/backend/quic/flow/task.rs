@@ -21,6 +21,7 @@ use super::window::Windows;
 use crate::backend::quic::close::Closing;
 use crate::config::Config;
 use crate::error::AssociationError;
+use crate::node_state::decisions::log_decision;
 use crate::util::sync::Mutex;
 use crate::wire::flow::{INITIAL_WINDOW, LEN, Message};
 
@@ -221,7 +222,16 @@ impl Task {
             let mut messages = Vec::new();
             let has_more = self.flow.ledger().shrink(cwnd, &mut messages);
             let has_given = self.grants.credit_bytes() > 0;
-            if has_given && self.flow.is_under_pressure() {
+            if let Some(memory) = self.flow.memory()
+                && has_given
+                && memory.account.is_under_pressure()
+            {
+                log_decision!(
+                    peer = %memory.address,
+                    credit = self.grants.credit_bytes(),
+                    state = format_args!("the node uses {} of {}", memory.account.used(), memory.account.total()),
+                    "recalling credit, because a third of the memory is in use"
+                );
                 messages.push(Message::Recall);
             }
             self.send(messages);

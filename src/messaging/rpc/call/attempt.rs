@@ -109,7 +109,8 @@ impl Attempt {
             unpack_request(&mut request.message).map_err(CallError::unsendable)?;
         }
         (self.on_timeout, self.limit) = (CallError::TooMany, Limit::MaxCalls);
-        let admitted = admit(&**link, link.call_limit(&limits.permits), self.tier).await;
+        let admitted =
+            admit(&**link, &peer.address, link.call_limit(&limits.permits), self.tier).await;
         let _permit = admitted.map_err(CallError::ConnectionLost)?;
         let started = self.start(peer, link, of_name, permit).await?;
         let _timed = Timed(of_name, Instant::now());

@@ -115,7 +115,7 @@ pub(super) async fn run(
                         peer = %peer.address,
                         method = &*of_name.name,
                         state = state(),
-                        "braking outgoing calls, because the peer has no memory for them"
+                        "an outgoing call waits again, because the peer has no memory for it"
                     );
                     drop(permit);
                     call.on_timeout = CallError::TooMany;
@@ -148,17 +148,8 @@ pub(super) async fn run(
             peer.limits().on_large_failure();
         }
         // Long polls look the same while all of them time out, and on tonic's transport those hold nothing back.
-        let permits = &peer.limits().outgoing.permits;
-        if matches!(error, CallError::DeadlinePassed)
-            && !is_grpc
-            && permits.on_deadline_passed(tier, of_name.id, began)
-        {
-            log_decision!(
-                peer = %peer.address,
-                method = &*of_name.name,
-                state = permits.describe(tier, Some(of_name.id)),
-                "missed deadlines have applied or lifted the brake"
-            );
+        if matches!(error, CallError::DeadlinePassed) && !is_grpc {
+            peer.limits().outgoing.permits.on_deadline_passed(tier, of_name.id, began);
         }
         let status = peer.status();
         match error {
@@ -178,7 +169,10 @@ pub(super) async fn run(
                     sent = call.progress.is_sent(),
                     waited = ?began.elapsed(),
                     time_left = ?(deadline - Instant::now()),
-                    state = state(),
+                    state = match call.limit {
+                        Limit::LargeRequests => peer.limits().outgoing.describe_capacity(tier),
+                        _ => state(),
+                    },
                     "an outgoing call was shed"
                 );
                 call.progress.on_limit(limit);

@@ -26,6 +26,7 @@ use crate::config::Runtime;
 use crate::error::{CallError, Limit};
 use crate::messaging::rpc::messages::{receive, receive_message};
 use crate::node_state::NodeState;
+use crate::node_state::decisions::log_decision;
 use crate::node_state::memory::{Class, SMALL_MESSAGE, pausable};
 use crate::peer::Peer;
 use crate::peer::limits::Held;
@@ -180,7 +181,14 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
         }
         let limits = &peer.limits().incoming;
         limits.count.fetch_add(1, Ordering::Relaxed);
-        let permit = limits.permits.acquire(tier).await;
+        let log_wait = || {
+            log_decision!(
+                peer = %peer.address,
+                state = limits.permits.describe(tier, None),
+                "an incoming call waits for the caller's earlier calls"
+            );
+        };
+        let permit = limits.permits.acquire_or_report(tier, log_wait).await;
         let request = match source {
             Source::Read(message) => Received { message, memory: None, slot: None },
             Source::Stream(mut arriving, len) => {

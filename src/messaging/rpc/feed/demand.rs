@@ -60,7 +60,10 @@ impl Demand {
 
     async fn pause(&mut self, writer: &FrameWriter) {
         let backstop = Arc::clone(&self.backstop);
-        log_decision!(state = backstop.holder.describe(0), "pausing a feed until it is read");
+        log_decision!(
+            state = backstop.holder.describe_overfull(),
+            "pausing a feed until it is read"
+        );
         tokio::select! {
             biased;
             () = self.ask(writer) => {}

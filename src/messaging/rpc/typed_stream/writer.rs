@@ -15,6 +15,7 @@ use crate::backend::StreamMonitor;
 use crate::error::CallError;
 use crate::messaging::rpc::stream::{StreamWriter, call_error};
 use crate::node_state::NodeState;
+use crate::node_state::decisions::log_decision;
 use crate::node_state::memory::Charge;
 use crate::peer::PeerCore;
 use crate::util::sync::Mutex;
@@ -57,7 +58,15 @@ struct Background {
 impl Background {
     /// Whether more than [`SMALL_FRAME_BYTES`] of small frames may wait for flow control.
     fn has_memory(&self) -> bool {
-        self.memory.holder().has_room(CHUNK as u64)
+        let holder = self.memory.holder();
+        let has_memory = holder.has_room(CHUNK as u64);
+        if !has_memory {
+            log_decision!(
+                state = holder.describe(CHUNK as u64),
+                "sending items in small batches for lack of memory"
+            );
+        }
+        has_memory
     }
 
     /// Whether `len` more bytes may join, up to `max` in all.
