@@ -57,7 +57,7 @@ pub(crate) enum Malformed {
     TooLong,
     #[error("a request is of kind {0}, which no batch may hold")]
     Kind(u8),
-    #[error("it ends, or is reset, within request {0}")]
+    #[error("it ends within request {0}")]
     Incomplete(Index),
     #[error("it cancels call {0} twice, or no batch has such a call")]
     Cancellation(Index),

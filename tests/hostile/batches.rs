@@ -22,12 +22,21 @@ async fn a_malformed_batch_is_logged_with_its_reason() {
     GET.serve(&victim.node, async |_, ()| pending().await).unwrap();
     let hello = hello(9);
     let connection = victim.accepted(&hello).await;
+
+    // A batch that its caller cancels half way is not malformed.
+    let (mut out, mut arriving) = connection.open_bi().await.unwrap();
+    out.write_all(&opening(2)).await.unwrap();
+    victim.healthy_works().await;
+    out.reset(0_u8.into()).unwrap();
+    assert!(arriving.read_to_end(100).await.is_err());
+    assert!(!log.text().contains("malformed"), "{}", log.text());
+
     let request = framed(&[0, 0]);
     let cases = [
         (framed(&[BATCH, 0]), "its opening announces 2 bytes, and must have 10"),
         (opening(33), "it announces 33 calls"),
         ([opening(1), framed(&[BATCH, 0])].concat(), "a request is of kind 4"),
-        ([opening(2), request.clone()].concat(), "it ends, or is reset, within request 1"),
+        ([opening(2), request.clone()].concat(), "it ends within request 1"),
         ([opening(1), request, vec![32]].concat(), "it cancels call 32"),
     ];
     for (bytes, reason) in cases {

@@ -120,7 +120,9 @@ pub(crate) async fn read_exact(
 }
 
 /// Checks that the peer's message ends here.
-async fn expect_end(arriving: &mut (impl ReceiveHalf + ?Sized)) -> Result<(), BidiError> {
+pub(crate) async fn expect_end(
+    arriving: &mut (impl ReceiveHalf + ?Sized),
+) -> Result<(), BidiError> {
     let mut one = [0];
     let mut buf = ReadBuf::new(&mut one);
     poll_fn(|cx| arriving.poll_read(cx, &mut buf)).await?;

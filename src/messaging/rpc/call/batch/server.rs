@@ -15,7 +15,7 @@ use crate::backend::{BackendLink, BidiError, DynLink, ReceiveHalf, SendHalf, Tra
 use crate::error::CallError;
 use crate::messaging::rpc::call::server::{Callee, Server, Source, reject};
 use crate::messaging::rpc::call::throttle::send_response;
-use crate::messaging::rpc::messages::{keeping, read_exact, receive, write_all};
+use crate::messaging::rpc::messages::{expect_end, keeping, read_exact, receive, write_all};
 use crate::node_state::decisions::log_decision;
 use crate::node_state::memory::Charge;
 use crate::peer::limits::Held;
@@ -91,6 +91,13 @@ pub(crate) fn log_malformed(peer: &Address, reason: Malformed) {
     log_decision!(%peer, %reason, "dropping a malformed batch of calls");
 }
 
+/// A request could not be read. That is no fault if the caller has cancelled the batch, or the connection has ended.
+async fn log_early_end(arriving: &mut impl ReceiveHalf, peer: &Address, request: Index) {
+    if expect_end(arriving).await.is_ok() {
+        log_malformed(peer, Malformed::Incomplete(request));
+    }
+}
+
 /// Serves a batch of `count` calls. Dropping this cancels them, except those whose responses have moved.
 pub(crate) async fn serve<C: Callee>(
     callee: C,
@@ -105,17 +112,18 @@ pub(crate) async fn serve<C: Callee>(
     let (mut calls, mut index) = (Vec::with_capacity(count.into()), 0);
     let at = Instant::now();
     while requests.has_next() {
-        let log_early_end = |error: &BidiError| {
-            if matches!(error, BidiError::Reset(_)) {
-                log_malformed(peer, Malformed::Incomplete(index));
-            }
-        };
         let mut head = [0; HEAD];
-        read_exact(&mut arriving, &mut head[..]).await.inspect_err(log_early_end).ok()?;
+        if read_exact(&mut arriving, &mut head[..]).await.is_err() {
+            log_early_end(&mut arriving, peer, index).await;
+            return None;
+        }
         let (tier, len) =
             requests.read_head(head).map_err(|reason| log_malformed(peer, reason)).ok()?;
         let charge = negotiated.peer.memory.admit_call(tier, len);
-        let message = receive(&mut arriving, len).await.inspect_err(log_early_end).ok()?.freeze();
+        let Ok(message) = receive(&mut arriving, len).await.map(BytesMut::freeze) else {
+            log_early_end(&mut arriving, peer, index).await;
+            return None;
+        };
         match charge {
             None => {
                 let held = reject(&callee, CallError::TooMany);
