@@ -26,11 +26,21 @@ impl Site {
     }
 }
 
+/// Whether [`log_decision`] may write a line here.
+macro_rules! logs_decisions {
+    () => {
+        // `tracing::enabled!` does not ask the `log` logger, which gets the events while there is no subscriber.
+        tracing::enabled!(tracing::Level::DEBUG) || log::log_enabled!(log::Level::Debug)
+    };
+}
+pub(crate) use logs_decisions;
+
 /// Like `tracing::debug!`, with a rate limit. The arguments are evaluated only for a line that is written.
+///
+/// The subscriber may ask a peer for its statistics. So hold neither a pool's lock nor quinn's.
 macro_rules! log_decision {
     ($($event:tt)+) => {
-        // `tracing::enabled!` does not ask the `log` logger, which gets the events while there is no subscriber.
-        if tracing::enabled!(tracing::Level::DEBUG) || log::log_enabled!(log::Level::Debug) {
+        if $crate::node_state::decisions::logs_decisions!() {
             static SITE: $crate::node_state::decisions::Site =
                 $crate::node_state::decisions::Site::new();
             if let Some(suppressed) = SITE.line() {

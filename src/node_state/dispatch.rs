@@ -157,6 +157,11 @@ impl<T> Job<T> {
         let work = self.slot.lock().take();
         work.is_some()
     }
+
+    /// Whether it still waits for a worker thread.
+    pub(crate) fn is_queued(&self) -> bool {
+        self.slot.lock().is_some()
+    }
 }
 
 impl<T> Future for Job<T> {

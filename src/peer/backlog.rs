@@ -65,6 +65,12 @@ impl Backlog {
         self.counts.borrow().bytes >= MAX_BYTES
     }
 
+    /// The numbers that decide whether it is full, for the log.
+    pub(crate) fn describe(&self) -> String {
+        let Counts { calls, bytes, .. } = *self.counts.borrow();
+        format!("{calls} background calls hold {bytes} of {MAX_BYTES} bytes")
+    }
+
     /// Whether the log may say again that the backlog is full.
     pub(crate) fn is_news(&self) -> bool {
         self.log.lock().line(Instant::now().into_std())

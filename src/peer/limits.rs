@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
@@ -13,13 +14,14 @@ use super::backlog::Backlog;
 use super::watchdog::Watchdog;
 use crate::config::{Config, MAX_IN_FLIGHT};
 use crate::node_state::NodeState;
-use crate::node_state::decisions::log_decision;
+use crate::node_state::decisions::{log_decision, logs_decisions};
 use crate::node_state::memory::{Backstop, Charge, Holder, PeerMemory};
 use crate::peer::inbound::{Grant, LargeFrames};
 use crate::peer::permits::{BrakeChange, NameId, Permit, Pool, Sizes};
 use crate::peer::transfers::Transfer;
 use crate::telemetry::stats::CallStats;
 use crate::util::sync::Mutex;
+use crate::util::tasks::run_unlocked;
 use crate::wire::MAX_FRAME;
 use crate::wire::address::Address;
 use crate::wire::bidi::Tier;
@@ -72,7 +74,7 @@ pub(crate) struct CallLimits {
     budgets: [LargeFrames; BUDGETS],
     methods: Arc<Methods>,
     /// For the log.
-    peer: Address,
+    pub(crate) peer: Address,
 }
 
 type Methods = Mutex<HashMap<Box<str>, Arc<CallsOfName>>>;
@@ -194,7 +196,7 @@ impl Limits {
         };
         Self {
             large_failed: Mutex::default(),
-            outgoing: CallLimits::outgoing(config, peer),
+            outgoing: CallLimits::outgoing(node, peer),
             incoming: CallLimits::incoming(config, peer),
             streams,
             watchdog: Watchdog::new(&node.application),
@@ -273,12 +275,14 @@ impl Limits {
 }
 
 impl CallLimits {
-    fn outgoing(config: &Config, peer: &Address) -> Self {
+    fn outgoing(node: &NodeState, peer: &Address) -> Self {
+        let config = &node.config;
         let methods = Arc::<Methods>::default();
         let log = {
             let peer = peer.clone();
             let methods = Arc::clone(&methods);
-            move |change: BrakeChange<'_>| log_brake(&peer, &methods, change)
+            let application = node.application.clone();
+            move |change: BrakeChange<'_>| log_brake(&peer, &methods, &application, change)
         };
         Self::new(Pool::with_brake(call_permits(config), config.max_calls, log), methods, peer)
     }
@@ -326,7 +330,7 @@ impl CallLimits {
 
     /// The capacity for large messages that all names share, for the log.
     pub(crate) fn describe_capacity(&self, tier: Tier) -> String {
-        format!("large messages in flight hold {}", self.budget(tier))
+        format!("large messages hold or have reserved {}", self.budget(tier))
     }
 
     /// Waits for capacity to send `message`.
@@ -361,17 +365,23 @@ impl CallLimits {
     }
 }
 
-fn log_brake(peer: &Address, methods: &Methods, change: BrakeChange<'_>) {
-    let method = || {
-        let methods = methods.lock();
-        methods.values().find(|method| method.id == change.name).map(|method| method.name.clone())
-    };
-    let state = change.queue;
-    if change.is_applied {
-        log_decision!(%peer, method = method().as_deref(), %state, "applying the brake to outgoing calls");
-    } else {
-        log_decision!(%peer, method = method().as_deref(), %state, "lifting the brake from outgoing calls");
+/// The change may come from a permit that the backend drops under its lock, so the line is written later.
+fn log_brake(peer: &Address, methods: &Methods, application: &Handle, change: BrakeChange<'_>) {
+    if !logs_decisions!() {
+        return;
     }
+    let BrakeChange { name, is_applied, queue } = change;
+    let method = methods.lock().values().find(|m| m.id == name).map(|m| m.name.clone());
+    let peer = peer.clone();
+    let state = queue.to_string();
+    run_unlocked(application, move || {
+        let method = method.as_deref();
+        if is_applied {
+            log_decision!(%peer, method, state, "applying the brake to outgoing calls");
+        } else {
+            log_decision!(%peer, method, state, "lifting the brake from outgoing calls");
+        }
+    });
 }
 
 impl StreamLimits {

@@ -171,25 +171,21 @@ impl Pool {
 
     /// Waits in order, for as long as it takes. Cancel-safe.
     pub(crate) async fn acquire(&self, tier: Tier) -> Permit {
-        self.wait_for_ever((part_of(tier), None)).await
+        self.acquire_or_report(tier, || {}).await
     }
 
     /// Like [`acquire`](Self::acquire), and calls `on_wait` if no permit is free. Cancel-safe.
     pub(crate) async fn acquire_or_report(&self, tier: Tier, on_wait: impl FnOnce()) -> Permit {
-        if let Some(permit) = self.try_acquire(tier) {
-            return permit;
-        }
-        on_wait();
-        self.acquire(tier).await
+        self.wait_for_ever((part_of(tier), None), on_wait).await
     }
 
     /// Like [`acquire`](Self::acquire), in the queue of `name`. Cancel-safe.
     pub(crate) async fn acquire_as(&self, name: NameId) -> Permit {
-        self.wait_for_ever((SHARED, Some(name))).await
+        self.wait_for_ever((SHARED, Some(name)), || {}).await
     }
 
-    async fn wait_for_ever(&self, key: Key) -> Permit {
-        self.wait(key, None, None).await.expect("a request without a deadline is not shed")
+    async fn wait_for_ever(&self, key: Key, on_wait: impl FnOnce()) -> Permit {
+        self.wait(key, None, None, on_wait).await.expect("a request without a deadline is not shed")
     }
 
     /// Grants no [excess](Granted::is_excess) permit.
@@ -198,15 +194,16 @@ impl Pool {
         self.try_grant(&mut state, (part_of(tier), Some(name)))
     }
 
-    /// Waits in the queue of `name`. `None` if the call is shed. Cancel-safe.
+    /// Waits in the queue of `name`. Calls `on_wait` if no permit is free. `None` if the call is shed. Cancel-safe.
     pub(crate) async fn admit(
         &self,
         tier: Tier,
         name: NameId,
         by: Instant,
         priority: Option<Priority>,
+        on_wait: impl FnOnce(),
     ) -> Option<Permit> {
-        self.wait((part_of(tier), Some(name)), Some(by), priority).await
+        self.wait((part_of(tier), Some(name)), Some(by), priority, on_wait).await
     }
 
     async fn wait(
@@ -214,6 +211,7 @@ impl Pool {
         key: Key,
         deadline: Option<Instant>,
         priority: Option<Priority>,
+        on_wait: impl FnOnce(),
     ) -> Option<Permit> {
         let (_place, granted) = {
             // Before the lock, so that it is dropped after it.
@@ -229,6 +227,7 @@ impl Pool {
             state.update(key, |queue| queue.push(ticket, wait, waiter, &mut shed));
             (Place(self, key, ticket), granted)
         };
+        on_wait();
         granted.await.ok()
     }
 

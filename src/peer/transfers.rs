@@ -214,7 +214,10 @@ impl Transfer {
         }
         if let Some(turns) = judge.add(now, progress, has_waiters) {
             drop(judge);
-            log_decision!(state = self.all.describe(), "large messages take turns");
+            log_decision!(
+                state = self.all.describe(),
+                "changing how many large messages may be in transit"
+            );
             self.all.turns.resize(Sizes::exactly(turns));
         }
     }

@@ -30,7 +30,7 @@ async fn both_nodes_say_why_calls_are_shed_and_do_not_flood_the_log() {
     for (decision, peer, numbers) in [
         ("holding back an incoming call", of_caller, "1 of 1 permits in use"),
         ("shedding an incoming call", of_caller, "this queue has 1 in flight and"),
-        ("an outgoing call was shed", of_callee, "sent=true"),
+        ("the peer has shed an outgoing call", of_callee, ""),
     ] {
         let lines: Vec<_> = text.lines().filter(|line| line.contains(decision)).collect();
         assert!((1..100).contains(&lines.len()), "{decision}: {text}");
@@ -60,7 +60,14 @@ async fn a_caller_says_why_its_calls_wait() {
     })
     .unwrap();
     join_all((0..3).map(|_| GET.call(&caller, callee.address(), &()))).await;
-    assert_explains(&log, &callee, &[("has waited for a permit", "1 of 1 permits in use")]);
+    let decisions = ["holding back an outgoing call", "has waited for a permit"];
+    assert_explains(&log, &callee, &decisions.map(|decision| (decision, "1 of 1 permits in use")));
+
+    // The second call's turn comes with 40 ms left, and the third has time enough.
+    let call = |limit| GET.call(&caller, callee.address(), &()).within(limit);
+    join_all([2 * SECOND, Duration::from_millis(1040), 3 * SECOND].map(call)).await;
+    let numbers = "had 40.0ms left and needed 910.0ms, beside 0 in flight and 1 waiting";
+    assert_explains(&log, &callee, &[("shedding an outgoing call", numbers)]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -78,7 +85,7 @@ async fn a_caller_says_when_it_applies_and_lifts_the_brake() {
         &callee,
         &[
             ("applying the brake", "method=\"kv/get\""),
-            ("applying the brake", "braked to 256 in flight"),
+            ("applying the brake", "were late in close succession; braked to 256 in flight"),
             ("lifting the brake", "this queue has 0 in flight"),
         ],
     );

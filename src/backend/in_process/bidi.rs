@@ -144,22 +144,28 @@ impl SendHalf for InProcessSendHalf {
     fn poll_capacity(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, BidiError>> {
         let mut state = self.out.state.lock();
         let used = state.len.max(state.unread.len() * MIN_CHARGE);
-        let window = match &state.memory {
-            _ if state.is_window_lifted => usize::MAX,
-            Some(memory) if !memory.holder().has_room(PIECE as u64) => {
-                log_decision!(
-                    state = memory.holder().describe(PIECE as u64),
-                    "holding a stream to its initial window for lack of memory"
-                );
-                INITIAL_WINDOW as usize
-            }
-            _ => state.read_ahead.unwrap_or(self.end.link.0.window + 2 * PIECE),
+        let holder = state.memory.as_ref().map(|memory| memory.holder());
+        let short = holder
+            .filter(|holder| !state.is_window_lifted && !holder.has_room(PIECE as u64))
+            .cloned();
+        let window = if state.is_window_lifted {
+            usize::MAX
+        } else if short.is_some() {
+            INITIAL_WINDOW as usize
+        } else {
+            state.read_ahead.unwrap_or(self.end.link.0.window + 2 * PIECE)
         };
         if let capacity @ 1.. = window.saturating_sub(used) {
             return Poll::Ready(Ok(capacity));
         }
         state.writer = Some(cx.waker().clone());
         drop(state);
+        if let Some(holder) = short {
+            log_decision!(
+                state = holder.describe(PIECE as u64),
+                "holding a stream to its initial window for lack of memory"
+            );
+        }
         self.end.poll(cx).map(Err)
     }
 

@@ -30,7 +30,6 @@ use tokio::time::Instant;
 use self::client::Options;
 use self::exchange::{CallResult, Exchange, Progress};
 use crate::error::{CallError, Limit};
-use crate::node_state::decisions::log_decision;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
 use crate::peer::batches::{Reply, Ticket};
@@ -266,14 +265,7 @@ fn conclude(
 ) -> Result<Bytes, CallError> {
     attempt::conclude(reply?, of_name).map_err(|(error, limit)| {
         if error == CallError::TooMany {
-            // The numbers are in the peer's log.
-            log_decision!(
-                peer = %peer.address(),
-                method = &*of_name.name,
-                ?limit,
-                sent = true,
-                "an outgoing call was shed"
-            );
+            client::log_shed_by_peer(&peer.0, of_name, limit);
             on_limit(limit);
         }
         error

@@ -169,28 +169,35 @@ impl PeerMemory {
     /// still open some. One whose own items are unsent stops earlier, and so leaves room for the others.
     fn may_exceed_share_of_streams(&self) -> bool {
         let exception = self.exception();
-        self.streams.held() < exception.held_bytes && self.account.used() < exception.used_bytes
+        self.streams.held() < exception.max_held_bytes
+            && exception.used_bytes < exception.max_used_bytes
     }
 
     fn exception(&self) -> Exception {
         let total = self.account.total;
         let used_percent = if self.unsent_items.held() > total / 4 { 85 } else { 90 };
-        Exception { held_bytes: total / 64, used_bytes: total / 100 * used_percent }
+        Exception {
+            max_held_bytes: total / 64,
+            max_used_bytes: total / 100 * used_percent,
+            used_bytes: self.account.used(),
+        }
     }
 }
 
-/// A peer's streams may exceed their share while they hold less than `held_bytes`, and the node uses less than `used_bytes`.
+/// A peer's streams may exceed their share while they hold less than `max_held_bytes`, and the node uses less than `max_used_bytes`.
 struct Exception {
-    held_bytes: u64,
+    max_held_bytes: u64,
+    max_used_bytes: u64,
+    /// Unlike a holder's share, this includes what connections take.
     used_bytes: u64,
 }
 
 impl fmt::Display for Exception {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { held_bytes, used_bytes } = self;
+        let Self { max_held_bytes, max_used_bytes, used_bytes } = self;
         write!(
             f,
-            "streams that hold less than {held_bytes} pass while it uses less than {used_bytes}"
+            "streams that hold less than {max_held_bytes} pass while its use with connections, {used_bytes}, is below {max_used_bytes}"
         )
     }
 }

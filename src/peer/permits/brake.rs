@@ -7,6 +7,8 @@
 //! whereas a queue serves calls up to the end. So a brake that was applied without that sign is on trial. If no call succeeds, it is
 //! lifted after a *round*, which is the life of one call. Each further trial is twice as long, so that a peer can work off a backlog.
 
+use std::fmt;
+
 use tokio::time::Instant;
 
 /// Late calls apply the brake once they have filled a bucket of this size. Each adds [`MISS_WEIGHT`], and each success takes 1.
@@ -27,6 +29,17 @@ pub(super) struct Brake {
     /// For how many rounds it holds without a success, and how many of them have failed.
     rounds: u32,
     failed_rounds: u32,
+}
+
+/// Adds a clause to the description of a queue, while it is applied.
+impl fmt::Display for Brake {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(limit) = self.limit else { return Ok(()) };
+        if self.missed >= BUCKET {
+            write!(f, "; more than {} calls were late in close succession", BUCKET / MISS_WEIGHT)?;
+        }
+        write!(f, "; braked to {limit} in flight")
+    }
 }
 
 impl Brake {

@@ -73,6 +73,10 @@ impl Estimates {
         &mut self.0[index].1
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(super) fn clear(&mut self) {
         self.0.clear();
     }

@@ -18,17 +18,18 @@
 //! Time is an argument.
 
 mod load;
+mod log;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::iter::successors;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use self::load::{Load, Phase};
+use self::load::Load;
+use self::log::{Reason, Shed};
 use super::brake::Brake;
 use super::estimates::{Estimate, Estimates, Miss, range_of};
 use crate::wire::call::Priority;
@@ -85,6 +86,7 @@ pub(super) struct Queue<W> {
     pub(super) newest_large: Option<Wait>,
     load: Load,
     pub(super) brake: Brake,
+    last_shed: Option<Shed>,
 }
 
 impl<W> Default for Queue<W> {
@@ -104,30 +106,8 @@ impl<W> Default for Queue<W> {
             probe,
             load: Load::Normal,
             brake: Brake::default(),
+            last_shed: None,
         }
-    }
-}
-
-impl<W> fmt::Display for Queue<W> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "this queue has {} in flight and {} waiting", self.in_flight, self.len())?;
-        if self.sampled.is_some() {
-            write!(f, "; calls take up to {:.1?}", self.estimates.longest())?;
-        }
-        match self.load {
-            Load::Normal => {}
-            Load::Suspect { .. } => f.write_str("; calls have missed their deadline")?,
-            Load::Overloaded { phase: Phase::Shedding, .. } => write!(
-                f,
-                "; overloaded, so the newest go first and others are shed after {:.1?}",
-                self.patience()
-            )?,
-            Load::Overloaded { .. } => f.write_str("; overloaded, with the shedding paused")?,
-        }
-        if self.probe.is_some() {
-            f.write_str("; one call tests the estimate while the others wait")?;
-        }
-        self.brake.limit().iter().try_for_each(|limit| write!(f, "; braked to {limit} in flight"))
     }
 }
 
@@ -262,6 +242,8 @@ impl<W> Queue<W> {
                 *self.served.entry(range_of(wait.budget())).or_default() += 1;
                 return Some((ticket, wait, waiter));
             }
+            let left = wait.deadline.map_or(Duration::MAX, |deadline| deadline - now);
+            self.note_shed(Reason::TooLate { left, needed: self.required(wait) });
             shed.push(waiter);
             self.on_miss(Miss::Shed, ticket, wait, now);
         }
@@ -292,11 +274,14 @@ impl<W> Queue<W> {
     /// Whether a call that starts now can finish by its deadline. One that has hardly waited may always try, which also corrects
     /// an estimate that is too high.
     fn fits(&self, wait: Wait, now: Instant) -> bool {
-        wait.deadline.is_none_or(|deadline| {
-            let (budget, needed) = (wait.budget(), self.needed(wait));
-            let margin = (budget / 16).min(MAX_MARGIN).min(needed);
-            deadline - now >= (needed + margin).min(budget - budget / 8)
-        })
+        wait.deadline.is_none_or(|deadline| deadline - now >= self.required(wait))
+    }
+
+    /// How much time a call must have left to [fit](Self::fits).
+    fn required(&self, wait: Wait) -> Duration {
+        let (budget, needed) = (wait.budget(), self.needed(wait));
+        let margin = (budget / 16).min(MAX_MARGIN).min(needed);
+        (needed + margin).min(budget - budget / 8)
     }
 
     /// `ticket` is `None` if the call has not waited.
@@ -354,6 +339,7 @@ impl<W> Queue<W> {
             && now - oldest.since >= patience.max(oldest.horizon())
         {
             shed.extend(self.remove(ticket).map(|(_, waiter)| waiter));
+            self.note_shed(Reason::Overtaken { waited: now - oldest.since });
         }
     }
 }

@@ -68,7 +68,8 @@ fn a_small_limit_is_exact() {
 fn a_brake_holds_back_only_its_own_name() {
     let pool = Pool::with_brake(Sizes::exactly(8), 2, |_| {});
     let deadline = Instant::now() + Duration::from_secs(60);
-    let admit = |n| pool.admit(Tier::OUTERMOST, name(n), deadline, None).now_or_never().flatten();
+    let admit =
+        |n| pool.admit(Tier::OUTERMOST, name(n), deadline, None, || {}).now_or_never().flatten();
     let held = [1, 1, 1].map(|n| admit(n).unwrap());
     assert_eq!(held.each_ref().map(|permit| permit.is_excess), [false, false, true]);
     held[2].apply_brake();

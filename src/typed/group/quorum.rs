@@ -15,6 +15,7 @@ use super::call::{Answer, Attempt, Declaration, GroupCall, Terms};
 use super::{Group, Incomplete, Responses, persist};
 use crate::error::{CallError, Limit};
 use crate::identity::Side;
+use crate::node_state::decisions::log_decision;
 use crate::peer::backlog::{Backlog, Entry};
 use crate::typed::MethodError;
 use crate::util::tasks::until;
@@ -168,6 +169,12 @@ fn held<R: Send + 'static, E: Send + 'static>(
         (terms.name, Arc::clone(&terms.group.node), terms.attempts.deadline);
     let (member, backlog) = (member.clone(), Arc::clone(backlog));
     Box::pin(async move {
+        log_decision!(
+            peer = %member,
+            method = name,
+            state = backlog.describe(),
+            "holding back a quorum's call, which is shed unless the quorum needs it"
+        );
         let next = async {
             tokio::select! {
                 biased;

@@ -7,7 +7,6 @@ use super::shares::{Class, Policy, Priority, SPARSE};
 use super::totals::Load;
 use super::tuner::Tuner;
 use super::window::Windows;
-use crate::node_state::decisions::log_decision;
 use crate::node_state::memory::Charge;
 use crate::wire::flow::INITIAL_WINDOW;
 use crate::wire::frame::PIECE;
@@ -99,14 +98,17 @@ impl Account {
         let room = windows.room(&self.tuner, self.policy, self.outstanding()).min(PIECE as u64);
         match &self.memory {
             Some(memory) if !memory.holder().has_room(room) => {
-                log_decision!(
-                    state = memory.holder().describe(room),
-                    "holding a stream to its initial window for lack of memory"
-                );
                 room.min(INITIAL_WINDOW.saturating_sub(self.unacked()))
             }
             _ => room,
         }
+    }
+
+    /// The numbers for the log, if it has no [capacity](Self::capacity) for lack of memory.
+    pub(super) fn describe_shortage(&self) -> Option<String> {
+        let holder = self.memory.as_ref()?.holder();
+        let is_held = self.unacked() >= INITIAL_WINDOW && !holder.has_room(PIECE as u64);
+        is_held.then(|| holder.describe(PIECE as u64))
     }
 
     pub(super) fn set_charged(&mut self, bytes: u64) {

@@ -140,6 +140,11 @@ impl Ledger {
         })
     }
 
+    /// The numbers for the log, if the stream has no capacity for lack of memory.
+    pub(super) fn describe_shortage(&self, id: u64) -> Option<String> {
+        self.streams.get(&id)?.describe_shortage()
+    }
+
     /// Notes that the stream has no capacity. Returns whether to request credit for it.
     pub(super) fn on_blocked(&mut self, id: u64) -> bool {
         let Some(account) = self.streams.get(&id) else { return false };

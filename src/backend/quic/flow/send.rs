@@ -19,6 +19,7 @@ use super::stop::StopWatcher;
 use super::task::FlowTask;
 use crate::backend::{BidiError, SendHalf, Traffic, Waiting};
 use crate::error::AssociationError;
+use crate::node_state::decisions::{log_decision, logs_decisions};
 use crate::util::sync::Mutex;
 use crate::wire::flow::Message;
 use crate::wire::frame::CHUNK;
@@ -177,7 +178,12 @@ impl SendHalf for Sender {
             return capacity.map(|capacity| capacity.or_else(|error| self.outbound.fail(error)));
         }
         let needs_credit = ledger.on_blocked(self.outbound.id);
+        let shortage =
+            if logs_decisions!() { ledger.describe_shortage(self.outbound.id) } else { None };
         drop(ledger);
+        if let Some(state) = shortage {
+            log_decision!(state, "holding a stream to its initial window for lack of memory");
+        }
         if needs_credit {
             self.outbound.flow.submit(Job::RenewCredit);
         }

@@ -103,7 +103,7 @@ impl Admission<'_> {
             return Ok(permit);
         }
         let by = self.shed_by();
-        let admitted = permits.admit(Tier::OUTERMOST, NameId::MIN, by, self.priority);
+        let admitted = permits.admit(Tier::OUTERMOST, NameId::MIN, by, self.priority, || {});
         let state = || permits.describe(Tier::OUTERMOST, Some(NameId::MIN));
         self.wait(admitted, by, Limit::MaxConcurrency, state).await
     }
@@ -129,6 +129,14 @@ impl Admission<'_> {
             // Boxed, to keep the future of every call small.
             None => {
                 Box::pin(async {
+                    if job.is_queued() {
+                        log_decision!(
+                            peer = %self.peer.address,
+                            method = self.method,
+                            waited = ?now.elapsed(),
+                            "an incoming call waits for a worker thread"
+                        );
+                    }
                     let is_late = tokio::select! {
                         biased;
                         done = job.as_mut() => return Ok(done),

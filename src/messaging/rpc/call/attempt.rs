@@ -13,6 +13,7 @@ use super::response::{explain, read_prefix, receive_after, receive_response};
 use crate::backend::{BidiError, ReceiveHalf, SendHalf, Traffic};
 use crate::error::{AssociationError, CallError, Limit};
 use crate::messaging::rpc::messages::{parts_of, write_all};
+use crate::node_state::decisions::log_decision;
 use crate::peer::PeerCore;
 use crate::peer::batches::{Reply, Terms, Ticket};
 use crate::peer::caller_link::{CallStream, DynCallerLink, admit};
@@ -72,8 +73,17 @@ impl Attempt {
         request: Message,
     ) -> Result<Permit, CallError> {
         let large_since = (request.len() > CHUNK).then(Instant::now);
+        let tier = self.tier;
+        let log_wait = move || {
+            log_decision!(
+                peer = %limits.peer,
+                method = &*of_name.name,
+                state = limits.permits.describe(tier, Some(of_name.id)),
+                "holding back an outgoing call"
+            );
+        };
         let permit =
-            limits.permits.admit(self.tier, of_name.id, self.deadline, self.priority).await;
+            limits.permits.admit(tier, of_name.id, self.deadline, self.priority, log_wait).await;
         let permit = permit.ok_or(CallError::TooMany)?;
         if permit.is_spare() {
             self.tier = Tier::Spare;

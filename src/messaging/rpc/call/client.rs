@@ -162,19 +162,22 @@ pub(super) async fn run(
                 let is_memory = call.limit == Limit::LargeRequests
                     && status.link.as_ref().is_some_and(|link| link.backend().peer_lacks_memory());
                 let limit = if is_memory { Limit::TotalMemory } else { call.limit };
-                log_decision!(
-                    peer = %peer.address,
-                    method = &*of_name.name,
-                    ?limit,
-                    sent = call.progress.is_sent(),
-                    waited = ?began.elapsed(),
-                    time_left = ?(deadline - Instant::now()),
-                    state = match call.limit {
-                        Limit::LargeRequests => peer.limits().outgoing.describe_capacity(tier),
-                        _ => state(),
-                    },
-                    "an outgoing call was shed"
-                );
+                if call.progress.is_sent() {
+                    log_shed_by_peer(peer, of_name, limit);
+                } else {
+                    log_decision!(
+                        peer = %peer.address,
+                        method = &*of_name.name,
+                        ?limit,
+                        waited = ?began.elapsed(),
+                        time_left = ?(deadline - Instant::now()),
+                        state = match call.limit {
+                            Limit::LargeRequests => peer.limits().outgoing.describe_capacity(tier),
+                            _ => state(),
+                        },
+                        "shedding an outgoing call"
+                    );
+                }
                 call.progress.on_limit(limit);
                 CallError::TooMany
             }
@@ -182,6 +185,11 @@ pub(super) async fn run(
             error => error,
         }
     })
+}
+
+/// The numbers are in the peer's log.
+pub(super) fn log_shed_by_peer(peer: &PeerCore, of_name: &CallsOfName, limit: Limit) {
+    log_decision!(peer = %peer.address, method = &*of_name.name, ?limit, "the peer has shed an outgoing call");
 }
 
 /// Runs `work`, unless the `watched` peer becomes unreachable first. Work that uses a connection passes `on_link`, which says whether
