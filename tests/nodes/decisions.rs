@@ -30,13 +30,16 @@ async fn both_nodes_say_why_calls_are_shed_and_do_not_flood_the_log() {
     for (decision, peer, numbers) in [
         ("holding back an incoming call", of_caller, "1 of 1 permits in use"),
         ("shedding an incoming call", of_caller, "this queue has 1 in flight and"),
-        ("the peer has shed an outgoing call", of_callee, ""),
+        ("the peer has shed an outgoing call", of_callee, "limit=MaxConcurrency"),
     ] {
         let lines: Vec<_> = text.lines().filter(|line| line.contains(decision)).collect();
         assert!((1..100).contains(&lines.len()), "{decision}: {text}");
         let whom = format!("peer={peer} method=\"kv/put\" limit=MaxConcurrency");
         assert!(lines[0].contains(&whom) && lines[0].contains(numbers), "{}", lines[0]);
     }
+    // The caller's own permits have not decided, so its line must not show them.
+    let mut shed_by_peer = text.lines().filter(|line| line.contains("the peer has shed"));
+    assert!(shed_by_peer.all(|line| !line.contains("state=")), "{text}");
 }
 
 /// Checks that the log has each decision, and that its first line names the `peer` and has the numbers.
