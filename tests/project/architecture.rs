@@ -176,6 +176,7 @@ fn the_pure_modules_know_no_clock_and_no_runtime() {
         "adapters/atomr/cluster/resolver.rs",
         "adapters/atomr/cluster/table.rs",
         "adapters/atomr/cluster/view.rs",
+        "messaging/rpc/feed/slow_polls.rs",
         "wire/address.rs",
         "typed/group/balancer.rs",
         "typed/group/rendezvous.rs",

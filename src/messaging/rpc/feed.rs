@@ -8,5 +8,6 @@ pub(crate) mod demand;
 pub(crate) mod outlet;
 pub(crate) mod pushed;
 pub(crate) mod server;
+mod slow_polls;
 
 pub(crate) use crate::wire::items::FEED_STREAM as STREAM;

@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::batch::Batch;
 use super::demand::Demand;
+use super::slow_polls::SlowPolls;
 use crate::error::CallError;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::node_state::{Load, NodeState, OpenSubscription, SMALL_BATCH_BYTES};
@@ -32,8 +33,6 @@ pub(crate) type Handling = BoxFuture<'static, Result<Result<(), Failure>, CallEr
 const GRACE: Duration = Duration::from_millis(250);
 /// How many bytes the last items may take, because an endless stream may always be ready.
 const GRACE_BYTES: u64 = 1 << 20;
-/// A stream that takes longer for each item computes them, and has none ready.
-const READY_WITHIN: Duration = Duration::from_micros(20);
 /// A batch ends after a [`TURN`], because the handler's stream may compute each item. After so many items, the clock is read only
 /// once in as many.
 const ITEMS_PER_CLOCK: u32 = 16;
@@ -175,7 +174,7 @@ impl Out {
         let limit = self.used + GRACE_BYTES;
         // A stream that yields between its items, or computes them, never runs out. So after the deadline either is final.
         let mut is_over = false;
-        let mut slow_polls = 0;
+        let mut slow_polls = SlowPolls::default();
         let mut items = pin!(stream::poll_fn(move |cx| {
             if is_over {
                 return Poll::Pending;
@@ -183,10 +182,9 @@ impl Out {
             let asked = Instant::now();
             let next = items.as_mut().poll_next(cx);
             let now = Instant::now();
-            slow_polls = if now - asked > READY_WITHIN { slow_polls + 1 } else { 0 };
+            slow_polls.on_poll(now - asked);
             let has_paused = next.is_pending() && coop::has_budget_remaining();
-            // A single slow poll may have been preempted.
-            is_over = now >= deadline && (has_paused || slow_polls > 1);
+            is_over = now >= deadline && (has_paused || slow_polls.is_computing());
             next
         }));
         loop {
