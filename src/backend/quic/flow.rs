@@ -15,6 +15,7 @@ mod buffer;
 mod credit;
 mod grants;
 mod ledger;
+mod reads;
 mod reassembly;
 mod receive;
 mod send;

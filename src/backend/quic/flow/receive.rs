@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Wake, Waker, ready};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use super::buffer::Buffer;
 use super::credit::MIN_WINDOW;
+use super::reads::{End, read_all, read_unordered, read_up_to};
 use super::reassembly::Reassembly;
 use super::state::{Flow, Job, Terms};
 use super::task::FlowTask;
@@ -22,9 +23,6 @@ use crate::node_state::decisions::log_decision;
 use crate::node_state::memory::Charge;
 use crate::util::sync::Mutex;
 use crate::wire::flow::{INITIAL_WINDOW, Message};
-
-/// How many chunks are taken from quinn under one lock.
-const BATCH: usize = 8;
 
 /// How far a stream is read ahead without a flow stream, so that the end of a short one is noticed.
 const READ_AHEAD: usize = 1024;
@@ -416,61 +414,6 @@ impl Inbound {
         drop(state);
         if let Some(reader) = reader {
             reader.wake();
-        }
-    }
-}
-
-enum End {
-    Finished,
-    /// The peer has sent more than its window.
-    Overrun,
-}
-
-fn read_all(
-    cx: &mut Context<'_>,
-    stream: &mut RecvStream,
-    buffer: &mut Buffer,
-    window: u64,
-) -> Poll<Result<End, ReadError>> {
-    let mut batch = [const { Bytes::new() }; BATCH];
-    while buffer.len() as u64 <= window {
-        let read = ready!(pin!(stream.read_chunks(&mut batch)).poll(cx))?;
-        let Some(chunks) = read else { return Poll::Ready(Ok(End::Finished)) };
-        batch[..chunks].iter_mut().for_each(|chunk| buffer.push(std::mem::take(chunk)));
-    }
-    Poll::Ready(Ok(End::Overrun))
-}
-
-/// The last ordered read must have been pending. Otherwise quinn may still hold duplicates of what it has returned.
-fn read_unordered(
-    cx: &mut Context<'_>,
-    stream: &mut RecvStream,
-    reassembly: &mut Reassembly,
-    buffer: &mut Buffer,
-    consumed: u64,
-    window: u64,
-) -> Poll<Result<End, ReadError>> {
-    while reassembly.needed_window(consumed).max(buffer.len() as u64) <= window {
-        let read = ready!(pin!(stream.read_chunk(usize::MAX, false)).poll(cx))?;
-        let Some(chunk) = read else { return Poll::Ready(Ok(End::Finished)) };
-        reassembly.insert(chunk.offset, chunk.bytes, consumed, buffer);
-    }
-    Poll::Ready(Ok(End::Overrun))
-}
-
-fn read_up_to(
-    cx: &mut Context<'_>,
-    stream: &mut RecvStream,
-    buffer: &mut Buffer,
-    wanted: usize,
-) -> Poll<Result<End, ReadError>> {
-    loop {
-        // A read of no bytes still finds a reset. `received_reset` would leave a waker in quinn that nothing removes.
-        let max = wanted.saturating_sub(buffer.len());
-        match ready!(pin!(stream.read_chunk(max, true)).poll(cx))? {
-            Some(_) if max == 0 => return Poll::Pending,
-            Some(chunk) => buffer.push(chunk.bytes),
-            None => return Poll::Ready(Ok(End::Finished)),
         }
     }
 }
