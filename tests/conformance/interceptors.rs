@@ -10,7 +10,7 @@ use cluster_quic::{
     Intercepted, Method, RemoteTell, RemoteTellRef, TellSink, Topic, Upload,
 };
 use futures_util::stream;
-use kit::until;
+use kit::{Log, until};
 use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
@@ -291,9 +291,12 @@ async fn hooks_that_outlive_their_requests_are_bounded() {
     for _ in 0..16_384 {
         PING.call(&a, b.address(), &()).await.unwrap();
     }
+    let (log, _guard) = Log::begin(tracing::Level::DEBUG);
     let call = tokio::spawn(PING.call(&a, b.address(), &()));
     sleep(MS(5000)).await;
     assert!(!call.is_finished());
+    let line = log.line_with("a request waits for the interceptor");
+    assert!(line.contains("name=\"ping\"") && line.contains("16384 hooks still run"), "{line}");
     open.send_replace(true);
     assert_eq!(call.await.unwrap(), Ok(()));
 }

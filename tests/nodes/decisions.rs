@@ -3,13 +3,17 @@
 //! The tests share each line's rate limit, so no test may cause many of the lines that another one expects.
 
 use std::future::pending;
+use std::sync::mpsc;
+use std::thread;
 use std::time::Duration;
 
-use cluster_quic::{ClusterTransport, Feed, Method, StreamError};
+use cluster_quic::simulation::{Link, Simulation};
+use cluster_quic::{ClusterTransport, Config, ConfigBuilder, Feed, Method, StreamError};
 use futures_util::future::join_all;
 use futures_util::stream;
 use kit::Log;
 use serde_bytes::ByteBuf;
+use tokio::runtime::Handle;
 use tokio::time::sleep;
 
 use crate::node::in_process;
@@ -44,12 +48,38 @@ async fn both_nodes_say_why_calls_are_shed_and_do_not_flood_the_log() {
 
 /// Checks that the log has each decision, and that its first line names the `peer` and has the numbers.
 fn assert_explains(log: &Log, peer: &ClusterTransport, decisions: &[(&str, &str)]) {
-    let (text, peer) = (log.text(), peer.address().to_string());
+    let peer = peer.address().to_string();
     for (decision, numbers) in decisions {
-        let line = text.lines().find(|line| line.contains(decision));
-        let line = line.unwrap_or_else(|| panic!("no line says `{decision}`: {text}"));
+        let line = log.line_with(decision);
         assert!(line.contains(&peer) && line.contains(numbers), "{line}");
     }
+}
+
+/// Asks for the statistics of both nodes at each decision, as a subscriber may. Another thread does so, to make a deadlock fail the test.
+fn ask_for_stats_at_each_decision(log: &Log, a: &ClusterTransport, b: &ClusterTransport) {
+    let peers = [a.peer(b.address()).unwrap(), b.peer(a.address()).unwrap()];
+    let runtime = Handle::current();
+    log.on_line(move |line| {
+        // quinn writes its own lines under its lock.
+        if !line.contains("suppressed=") {
+            return;
+        }
+        let (peers, runtime) = (peers.clone(), runtime.clone());
+        let (done, finished) = mpsc::channel();
+        thread::spawn(move || {
+            let _entered = runtime.enter();
+            done.send(peers.map(|peer| peer.stats())).is_ok()
+        });
+        finished.recv_timeout(30 * SECOND).expect("a line is written under a lock");
+    });
+}
+
+/// Two nodes that speak QUIC, with a round trip of 20 ms.
+fn simulated([a, b]: [ConfigBuilder; 2]) -> (Simulation, [ClusterTransport; 2]) {
+    let simulation = Simulation::new(1, Link::new().delay(Duration::from_millis(10)));
+    let start = |config: ConfigBuilder, host| simulation.start(config.build().unwrap(), host);
+    let nodes = [start(a, "a").unwrap(), start(b, "b").unwrap()];
+    (simulation, nodes)
 }
 
 #[tokio::test(start_paused = true)]
@@ -77,7 +107,8 @@ async fn a_caller_says_why_its_calls_wait() {
 async fn a_caller_says_when_it_applies_and_lifts_the_brake() {
     const GET: Method<bool, ()> = Method::new("kv/get");
     let (log, _guard) = Log::begin(tracing::Level::DEBUG);
-    let [caller, callee] = in_process(|config| config);
+    let (_simulation, [caller, callee]) = simulated(["sys"; 2].map(Config::builder));
+    ask_for_stats_at_each_decision(&log, &caller, &callee);
     GET.serve(&callee, async |_, hangs| if hangs { pending().await } else { Ok(()) }).unwrap();
     let call = |hangs| GET.call(&caller, callee.address(), &hangs).within(SECOND);
     call(false).await.unwrap();
@@ -119,10 +150,25 @@ async fn a_node_says_why_its_stream_does_not_open() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_caller_says_that_calls_from_before_the_handshake_wait_for_the_peers_lower_limit() {
+    const GET: Method<(), ()> = Method::new("kv/get");
+    let (log, _guard) = Log::begin(tracing::Level::DEBUG);
+    let (_simulation, [caller, callee]) =
+        simulated([Config::builder("sys"), Config::builder("sys").max_calls(1)]);
+    ask_for_stats_at_each_decision(&log, &caller, &callee);
+    GET.serve(&callee, async |_, ()| Ok(())).unwrap();
+    join_all((0..2).map(|_| GET.call(&caller, callee.address(), &()))).await;
+    let decisions = [("waits for the peer's lower limit", "1 of 1 permits in use")];
+    assert_explains(&log, &callee, &decisions);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_says_what_it_does_for_lack_of_memory() {
     const ROWS: Feed<(), ByteBuf> = Feed::new("rows");
     let (log, _guard) = Log::begin(tracing::Level::DEBUG);
-    let [subscriber, server] = in_process(|config| config.total_memory(256 << 20));
+    let (_simulation, [subscriber, server]) =
+        simulated(["sys"; 2].map(|name| Config::builder(name).total_memory(256 << 20)));
+    ask_for_stats_at_each_decision(&log, &subscriber, &server);
     ROWS.serve(&server, async |_, ()| Ok(stream::repeat_with(|| vec![0; 8 << 20].into()))).unwrap();
     let subscribe = |_| ROWS.subscribe(&subscriber, server.address(), &());
     let _stalled = join_all((0..40).map(subscribe)).await;
@@ -132,6 +178,7 @@ async fn a_node_says_what_it_does_for_lack_of_memory() {
         &log,
         &subscriber,
         &[
+            ("holding a stream to its initial window", "of 268435456"),
             ("pausing a feed until it is read", "are paused while the node uses more than 21"),
             (
                 "refusing a stream for lack of memory",

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use cluster_quic::errors::Limit;
 use cluster_quic::status::Code;
 use cluster_quic::{Topic, Upload};
-use kit::Random;
 use kit::seeds::{over_seeds, simulate};
+use kit::{Log, Random};
 use serde::{Deserialize, Serialize, Serializer};
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::JoinSet;
@@ -134,7 +134,14 @@ async fn backlogged_member_gets_the_requests_that_a_quorum_needs() {
     }
     sleep(5 * SECOND).await;
     cluster.members[0].shutdown(SECOND).await;
+    let (log, _guard) = Log::begin(tracing::Level::DEBUG);
     cluster.group.quorum(2, WORK, &0).within(2 * SECOND).await.unwrap();
+    let line = log.line_with("holding back a quorum's call");
+    assert!(
+        line.contains(&format!("peer={}", cluster.address(2)))
+            && line.contains("8 background calls hold"),
+        "{line}"
+    );
 
     // Such a request does not join the backlog when its quorum fails.
     cluster.serve(1, WORK, |_| (SECOND, Err(Status::new(Code::DataLoss, ""))));
