@@ -207,6 +207,8 @@ pub async fn join_through(
     }
     let was_up = AtomicBool::new(false);
     daemon.join(Member::new(own.clone(), roles.clone()));
+    // A round marks it `Up`. Until then, a member that still gossips to this port would learn the entry as `Joining`, and send it back.
+    daemon.tick();
     let (name, from) = (seed.to_string(), own.to_string());
     let heard = || daemon.snapshot().version.versions.get(&name).copied();
     // atomr's merge keeps the entry that arrives last. So never send one that says `Joining`: it could replace

@@ -264,26 +264,31 @@ async fn a_join_that_comes_to_nothing_says_why() {
     let transport = ClusterTransport::in_process(config().build().unwrap(), &network, "a").unwrap();
     let own = AtomrAddress::from(transport.address());
     let gossip_interval = Duration::from_secs(600);
-    let daemon = spawn_daemon(
-        own.clone(),
-        Arc::new(transport.clone()),
-        ClusterEventBus::new(),
-        DaemonConfig { gossip_interval },
-    );
-    let join = async |seed: &AtomrAddress| {
-        join_through(&transport, &daemon, vec![], seed, gossip_interval / 2).await.unwrap_err()
+    let start_daemon = || {
+        let config = DaemonConfig { gossip_interval };
+        spawn_daemon(own.clone(), Arc::new(transport.clone()), ClusterEventBus::new(), config)
     };
-    // The first round is at once, the next too far away for it to become Up.
+    let join = async |daemon: &ClusterDaemonHandle, seed: &AtomrAddress| {
+        let within = Duration::from_secs(1);
+        join_through(&transport, daemon, vec![], seed, within).await.unwrap_err()
+    };
+    let daemon = start_daemon();
+    // The first round is at once. The node must become Up without the next, which is far away.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let error = join(&own).await;
+    let error = join(&daemon, &own).await;
     assert!(matches!(&error, JoinError::Own { address, .. } if *address == own), "{error}");
     assert!(daemon.snapshot().state.members.is_empty(), "nothing was done");
     let nobody = AtomrAddress::remote("akka.quic", "cluster", "nobody", 1);
-    let error = join(&nobody).await;
-    assert!(matches!(error, JoinError::NotUp { .. }), "{error}");
-    tokio::time::sleep(gossip_interval).await;
-    let error = join(&nobody).await;
+    let error = join(&daemon, &nobody).await;
     assert!(matches!(&error, JoinError::SeedSilent { seed, .. } if *seed == nobody), "{error}");
+
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let entered = runtime.enter();
+    let ended = start_daemon();
+    drop(entered);
+    runtime.shutdown_background();
+    let error = join(&ended, &nobody).await;
+    assert!(matches!(error, JoinError::NotUp { .. }), "{error}");
 }
 
 /// Another node may hear of its return first.

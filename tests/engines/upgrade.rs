@@ -9,9 +9,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use atomr_cluster::{
-    ClusterDaemonHandle, ClusterEvent, ClusterEventBus, DaemonConfig, GossipPdu, GossipTransport,
-    Member, MemberStatus, MembershipState, RecordingSink, SubscriptionHandle, TcpClusterTransport,
-    VectorClock, spawn_daemon,
+    ClusterDaemonHandle, ClusterEvent, ClusterEventBus, DaemonConfig, GossipTransport, Member,
+    MemberStatus, MembershipState, RecordingSink, SubscriptionHandle, TcpClusterTransport,
+    spawn_daemon,
 };
 use atomr_core::actor::Address;
 use cluster_quic::atomr::join_through;
@@ -19,7 +19,6 @@ use cluster_quic::atomr::upgrade::{BothTransports, UpgradeError};
 use cluster_quic::{BindError, Config, Identity};
 use kit::new_identity;
 use tokio::runtime::Runtime;
-use tokio::sync::mpsc::unbounded_channel;
 
 const GOSSIP: Duration = Duration::from_millis(30);
 const LIMIT: Duration = Duration::from_secs(60);
@@ -426,32 +425,6 @@ fn both(runtime: &Runtime) -> BothTransports {
         drop(udp);
         runtime.block_on(BothTransports::bind(config(port), &identity)).ok()
     })
-}
-
-/// The old node would send the entry back, and atomr's daemon keeps the entry that arrives last.
-#[test]
-fn an_upgraded_node_gossips_its_own_entry_only_once_it_is_up() {
-    let runtime = runtime();
-    let both = both(&runtime);
-    let _entered = runtime.enter();
-    let any_port = Address::remote("akka.tcp", SYSTEM, "127.0.0.1", 0);
-    let old = TcpClusterTransport::new(any_port, ([127, 0, 0, 1], 0).into());
-    let old_address = runtime.block_on(old.listen()).unwrap();
-    let (inbox, mut received) = unbounded_channel();
-    old.start(inbox, Arc::new(RecordingSink::default()));
-
-    for (status, is_sent) in [(MemberStatus::Joining, false), (MemberStatus::Up, true)] {
-        let mut state = MembershipState::new();
-        state.add_or_update(Member::new(both.address(), vec![]).copy_with_status(status));
-        state.add_or_update(Member::new(old_address.clone(), vec![]));
-        let (from, version) = (both.address().to_string(), VectorClock::new());
-        both.send(&old_address, GossipPdu::Envelope { from, version, state });
-        let GossipPdu::Envelope { state, .. } = until("gossip", || received.try_recv().ok()) else {
-            panic!("only envelopes were sent");
-        };
-        let lists = |address| state.members.iter().any(|member| member.address == address);
-        assert_eq!((lists(both.address()), lists(old_address.clone())), (is_sent, true));
-    }
 }
 
 /// TCP is open to whoever reaches the port: a program that gives its node up must not keep it.

@@ -246,17 +246,10 @@ impl Drop for BothTransports {
 
 /// Sending is best effort, as the trait requires.
 impl GossipTransport for BothTransports {
-    fn send(&self, target: &AtomrAddress, mut pdu: GossipPdu) {
+    fn send(&self, target: &AtomrAddress, pdu: GossipPdu) {
         if self.tcp_ended.load(Ordering::Relaxed) {
-            return self.quic.send(target, pdu);
-        }
-        // Members gossip to the old address before the daemon has marked this node `Up`. If they learnt of its entry by then, they
-        // would send it back later, where it would replace `Up`.
-        if let GossipPdu::Envelope { state, .. } = &mut pdu {
-            let own = self.address();
-            state.members.retain(|it| it.address != own || it.status != MemberStatus::Joining);
-        }
-        if target.protocol == TCP {
+            self.quic.send(target, pdu);
+        } else if target.protocol == TCP {
             self.tcp.send(target, pdu);
         } else {
             // The filter would not see the gossip that arrives over TCP.
