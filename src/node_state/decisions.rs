@@ -37,7 +37,7 @@ pub(crate) use logs_decisions;
 
 /// Like `tracing::debug!`, with a rate limit. The arguments are evaluated only for a line that is written.
 ///
-/// The subscriber may ask a peer for its statistics. So hold neither a pool's lock nor quinn's.
+/// The subscriber may ask a peer for its statistics. So hold no lock of a pool, of the peer's status or of quinn.
 macro_rules! log_decision {
     ($($event:tt)+) => {
         if $crate::node_state::decisions::logs_decisions!() {

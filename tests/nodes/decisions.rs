@@ -25,6 +25,7 @@ async fn both_nodes_say_why_calls_are_shed_and_do_not_flood_the_log() {
     const PUT: Method<(), ()> = Method::new("kv/put").max_concurrency(1);
     let (log, _guard) = Log::begin(tracing::Level::DEBUG);
     let [caller, callee] = in_process(|config| config);
+    ask_for_stats_at_each_decision(&log, &caller, &callee);
     PUT.serve(&callee, async |_, ()| pending().await).unwrap();
     let call = |_| PUT.call(&caller, callee.address(), &()).within(Duration::from_secs(1));
     assert!(join_all((0..200).map(call)).await.iter().all(Result::is_err));
@@ -87,6 +88,7 @@ async fn a_caller_says_why_its_calls_wait() {
     const GET: Method<(), ()> = Method::new("kv/get");
     let (log, _guard) = Log::begin(tracing::Level::DEBUG);
     let [caller, callee] = in_process(|config| config.max_calls(1));
+    ask_for_stats_at_each_decision(&log, &caller, &callee);
     GET.serve(&callee, async |_, ()| {
         sleep(SECOND).await;
         Ok(())
@@ -130,6 +132,7 @@ async fn a_caller_says_why_a_large_request_waits() {
     const PUT: Method<ByteBuf, ()> = Method::new("blob/put");
     let (log, _guard) = Log::begin(tracing::Level::DEBUG);
     let [caller, callee] = in_process(|config| config);
+    ask_for_stats_at_each_decision(&log, &caller, &callee);
     PUT.serve(&callee, async |_, _| Ok(())).unwrap();
     let blob = ByteBuf::from(vec![0; 9 << 20]);
     join_all((0..3).map(|_| PUT.call(&caller, callee.address(), &blob))).await;
@@ -140,6 +143,7 @@ async fn a_caller_says_why_a_large_request_waits() {
 async fn a_node_says_why_its_stream_does_not_open() {
     let (log, _guard) = Log::begin(tracing::Level::DEBUG);
     let [opener, server] = in_process(|config| config.max_streams(1));
+    ask_for_stats_at_each_decision(&log, &opener, &server);
     let keep_open = async |_stream| pending::<()>().await;
     server.on_stream("log", keep_open).unwrap();
     let peer = opener.peer(server.address()).unwrap();

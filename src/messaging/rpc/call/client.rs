@@ -161,6 +161,7 @@ pub(super) async fn run(
                 // It has waited behind requests that the peer has no memory for.
                 let is_memory = call.limit == Limit::LargeRequests
                     && status.link.as_ref().is_some_and(|link| link.backend().peer_lacks_memory());
+                drop(status);
                 let limit = if is_memory { Limit::TotalMemory } else { call.limit };
                 if call.progress.is_sent() {
                     log_shed_by_peer(peer, of_name, limit);
