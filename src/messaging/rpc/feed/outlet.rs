@@ -184,7 +184,7 @@ impl Out {
             let now = Instant::now();
             slow_polls.on_poll(now - asked);
             let has_paused = next.is_pending() && coop::has_budget_remaining();
-            is_over = now >= deadline && (has_paused || slow_polls.is_computing());
+            is_over = now >= deadline && (has_paused || slow_polls.is_computing(GRACE));
             next
         }));
         loop {
