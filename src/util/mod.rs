@@ -1,6 +1,7 @@
 //! Helpers that know nothing of the transport.
 //!
 //! * `tasks` has threads, panics, deadlines and cooperative yielding.
+//! * `preemption` measures the time that a thread has lost to others.
 //! * `sync` has locks that ignore poisoning.
 //! * `lists` prunes lists of weak references.
 //! * `backoff` spreads retries.
@@ -10,6 +11,7 @@
 pub(crate) mod backoff;
 pub(crate) mod lists;
 pub(crate) mod logging;
+pub(crate) mod preemption;
 pub(crate) mod sync;
 pub(crate) mod tasks;
 pub(crate) mod text;

@@ -20,6 +20,8 @@ pub mod process;
 mod random;
 #[cfg(feature = "simulation")]
 pub mod raw;
+#[cfg(target_os = "linux")]
+mod rival;
 #[cfg(feature = "simulation")]
 pub mod seeds;
 #[cfg(target_os = "linux")]
@@ -40,6 +42,8 @@ pub use node::Node;
 pub use percentile::percentile;
 pub use port::free_port;
 pub use random::Random;
+#[cfg(target_os = "linux")]
+pub use rival::Rival;
 #[cfg(feature = "simulation")]
 pub use testbed::Testbed;
 pub use until::{LIMIT, until};

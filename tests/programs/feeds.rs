@@ -51,14 +51,14 @@ async fn a_stalled_subscriber_does_not_make_its_stream_hold_a_lock() {
     }
 }
 
-#[tokio::test]
-async fn a_shutdown_soon_ends_a_feed_that_computes_its_items() {
+/// `compute` takes at least 5 ms for each item.
+async fn assert_shutdown_soon_ends_a_feed(compute: fn()) {
     const SLOW: Feed<(), ()> = Feed::new("slow");
     let [client, server] = in_process(Runtime::Current);
     let yielded = Arc::new(AtomicUsize::new(0));
-    SLOW.serve_with(&server, Arc::clone(&yielded), async |yielded, _, ()| {
+    SLOW.serve_with(&server, Arc::clone(&yielded), move |yielded, _, ()| async move {
         Ok(stream::repeat_with(move || {
-            std::thread::sleep(MS(5));
+            compute();
             yielded.fetch_add(1, Relaxed);
         }))
     })
@@ -68,6 +68,53 @@ async fn a_shutdown_soon_ends_a_feed_that_computes_its_items() {
     let received = items.filter_map(async |item| item.ok()).count().await;
     assert_eq!(received, yielded.load(Relaxed));
     assert!(received < 200, "{received} items");
+}
+
+#[tokio::test]
+async fn a_shutdown_soon_ends_a_feed_that_computes_its_items() {
+    assert_shutdown_soon_ends_a_feed(|| std::thread::sleep(MS(5))).await;
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_shutdown_soon_ends_a_feed_that_computes_and_is_preempted() {
+    let _rival = kit::Rival::start();
+    assert_shutdown_soon_ends_a_feed(|| {
+        std::thread::yield_now();
+        std::thread::sleep(MS(5));
+    })
+    .await;
+    assert_shutdown_soon_ends_a_feed(|| {
+        std::thread::yield_now();
+        let begun = std::time::Instant::now();
+        while begun.elapsed() < MS(5) {}
+    })
+    .await;
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_shutdown_delivers_the_ready_items_of_a_feed_that_is_preempted() {
+    const READY: Feed<(), ()> = Feed::new("ready");
+    let [client, server] = in_process(Runtime::Current);
+    READY
+        .serve(&server, async |_, ()| {
+            // Twice the time for which a shutdown lets a stream compute. How many items that is depends on the scheduler.
+            let end = std::time::Instant::now() + MS(500);
+            let indices = (0..1000).take_while(move |_| std::time::Instant::now() < end);
+            Ok(stream::iter(indices).map(|index| {
+                if index % 4 != 0 {
+                    std::thread::yield_now();
+                }
+            }))
+        })
+        .unwrap();
+    let _rival = kit::Rival::start();
+    let mut items = READY.subscribe(&client, server.address(), &()).await.unwrap();
+    server.shutdown(30 * SECOND).await;
+    while let Some(item) = items.recv().await {
+        assert_eq!(item, Ok(()));
+    }
 }
 
 #[tokio::test(start_paused = true)]

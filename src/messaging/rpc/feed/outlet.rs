@@ -22,6 +22,7 @@ use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::node_state::{Load, NodeState, OpenSubscription, SMALL_BATCH_BYTES};
 use crate::payload::cbor::Arrays;
 use crate::peer::pipeline::intercept::Failure;
+use crate::util::preemption::ThreadUsage;
 use crate::util::tasks::{BoxFuture, TURN, after_ready_tasks};
 use crate::wire::frame::PIECE;
 use crate::wire::items::{Frame, HEADER, Kind};
@@ -179,10 +180,12 @@ impl Out {
             if is_over {
                 return Poll::Pending;
             }
+            // This costs more than a quick poll does, so it begins after the first slow one.
+            let usage = if slow_polls.is_empty() { None } else { ThreadUsage::now() };
             let asked = Instant::now();
             let next = items.as_mut().poll_next(cx);
             let now = Instant::now();
-            slow_polls.on_poll(now - asked);
+            slow_polls.on_poll(now - asked, usage.and_then(ThreadUsage::cpu_time_if_preempted));
             let has_paused = next.is_pending() && coop::has_budget_remaining();
             is_over = now >= deadline && (has_paused || slow_polls.is_computing(GRACE));
             next

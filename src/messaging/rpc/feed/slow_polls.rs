@@ -16,7 +16,13 @@ pub(super) struct SlowPolls {
 }
 
 impl SlowPolls {
-    pub(super) fn on_poll(&mut self, took: Duration) {
+    pub(super) fn is_empty(&self) -> bool {
+        self.all.total.is_zero()
+    }
+
+    /// A poll that is known to have been preempted counts only with its CPU time.
+    pub(super) fn on_poll(&mut self, elapsed: Duration, cpu_time_if_preempted: Option<Duration>) {
+        let took = cpu_time_if_preempted.map_or(elapsed, |cpu_time| cpu_time.min(elapsed));
         if took > READY_WITHIN {
             self.in_a_row.add(took);
             self.all.add(took);
@@ -25,7 +31,7 @@ impl SlowPolls {
         }
     }
 
-    /// Whether the stream computes its items. Several polls in a row may lose the CPU briefly to threads that wake up, so they must
+    /// Whether the stream computes its items. Interrupts and page faults may slow down several polls in a row, so they must
     /// have taken a [`TURN`]. A stream that computes several items at once has quick polls in between, and may take up to `limit`.
     pub(super) fn is_computing(&self, limit: Duration) -> bool {
         self.in_a_row.without_longest() > TURN || self.all.without_longest() > limit
@@ -44,7 +50,7 @@ impl Tally {
         self.longest = self.longest.max(took);
     }
 
-    /// On a busy host, any poll may lose the CPU for a whole time slice.
+    /// On a busy host, a poll may lose a whole time slice without being known as preempted.
     fn without_longest(&self) -> Duration {
         self.total - self.longest
     }
@@ -58,7 +64,7 @@ mod tests {
     fn polls_until_computing(polls_micros: impl IntoIterator<Item = u64>) -> Option<usize> {
         let mut slow_polls = SlowPolls::default();
         let position = polls_micros.into_iter().position(|took| {
-            slow_polls.on_poll(Duration::from_micros(took));
+            slow_polls.on_poll(Duration::from_micros(took), None);
             slow_polls.is_computing(Duration::from_millis(250))
         });
         position.map(|index| index + 1)
@@ -67,6 +73,20 @@ mod tests {
     #[test]
     fn a_ready_stream_may_lose_the_cpu_for_a_time_slice_and_then_briefly() {
         assert_eq!(polls_until_computing([1, 70, 12_000, 140, 1].repeat(10)), None);
+    }
+
+    #[test]
+    fn a_preempted_poll_counts_with_its_cpu_time() {
+        let (time_slice, limit) = (Duration::from_millis(12), Duration::from_millis(250));
+        let mut slow_polls = SlowPolls::default();
+        for _ in 0..100 {
+            slow_polls.on_poll(time_slice, Some(Duration::from_micros(5)));
+            assert!(!slow_polls.is_computing(limit));
+        }
+        for _ in 0..2 {
+            slow_polls.on_poll(time_slice, Some(Duration::from_millis(5)));
+        }
+        assert!(slow_polls.is_computing(limit));
     }
 
     #[test]

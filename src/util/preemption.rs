@@ -1,0 +1,40 @@
+//! Tells the time that a thread has worked from the time that it has lost to other threads. Only Linux reports it.
+
+use std::time::Duration;
+
+/// What the kernel has counted for the current thread.
+pub(crate) struct ThreadUsage {
+    cpu_time: Duration,
+    times_preempted: u64,
+    times_blocked: u64,
+}
+
+impl ThreadUsage {
+    /// Takes two system calls.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn now() -> Option<Self> {
+        use nix::sys::resource::{UsageWho, getrusage};
+        use nix::time::ClockId;
+
+        let usage = getrusage(UsageWho::RUSAGE_THREAD).ok()?;
+        Some(Self {
+            // The times in `usage` advance only with the scheduler's tick.
+            cpu_time: ClockId::CLOCK_THREAD_CPUTIME_ID.now().ok()?.into(),
+            times_preempted: usage.involuntary_context_switches().try_into().ok()?,
+            times_blocked: usage.voluntary_context_switches().try_into().ok()?,
+        })
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(crate) fn now() -> Option<Self> {
+        None
+    }
+
+    /// The CPU time since this was taken, if the thread has spent all the remaining time preempted. A thread that has blocked
+    /// has spent some of it on its own account.
+    pub(crate) fn cpu_time_if_preempted(self) -> Option<Duration> {
+        let now = Self::now()?;
+        (now.times_preempted > self.times_preempted && now.times_blocked == self.times_blocked)
+            .then(|| now.cpu_time.saturating_sub(self.cpu_time))
+    }
+}
