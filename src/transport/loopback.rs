@@ -109,7 +109,7 @@ impl WeakTransport {
     }
 
     pub(crate) fn core_of(&self, address: &Address) -> Result<Arc<PeerCore>, PeerError> {
-        let inner = self.inner.upgrade().ok_or(PeerError::ShuttingDown)?;
+        let inner = self.upgrade_inner().ok_or(PeerError::ShuttingDown)?;
         if *address == inner.node.address {
             let loopback = inner
                 .loopback

@@ -354,7 +354,7 @@ impl ClusterTransport {
     #[inline]
     pub fn downgrade(&self) -> WeakTransport {
         WeakTransport {
-            inner: Arc::downgrade(&self.0),
+            inner: Arc::<Inner>::downgrade(&self.0),
             made_in: self.1.clone(),
             context: CallContext::new(),
         }

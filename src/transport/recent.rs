@@ -4,7 +4,8 @@ use std::cell::RefCell;
 use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, Weak};
 
-use super::{Inner, WeakTransport};
+use super::WeakTransport;
+use super::weak::WeakInner;
 use crate::error::PeerError;
 use crate::peer::PeerCore;
 use crate::wire::address::Address;
@@ -14,7 +15,7 @@ struct Recent {
     /// Where the address of the latest message was in memory. Only a repeated one is worth remembering.
     place: usize,
     /// Weak, because a node forgets only peers that nobody holds.
-    peer: Option<(Weak<Inner>, Weak<PeerCore>)>,
+    peer: Option<(WeakInner, Weak<PeerCore>)>,
 }
 
 thread_local! {

@@ -1,7 +1,8 @@
 //! [`WeakTransport`]: a handle for handlers, which the node itself holds.
 
+use std::any::Any;
 use std::fmt;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
 use super::{ClusterTransport, Inner};
 use crate::payload::context::CallContext;
@@ -10,10 +11,14 @@ use crate::peer::inbound::activity::MadeIn;
 /// A handle that does not keep its node alive; made by [`ClusterTransport::downgrade`].
 #[derive(Clone)]
 pub struct WeakTransport {
-    pub(super) inner: Weak<Inner>,
+    pub(super) inner: WeakInner,
     pub(super) made_in: MadeIn,
     pub(crate) context: CallContext,
 }
+
+/// A `Weak<Inner>` whose type is erased. For each `#[async_trait]` method of a type that holds it, such as an actor, the compiler
+/// would otherwise prove anew that all of the node's types are `Send`. That takes seconds.
+pub(super) type WeakInner = Weak<dyn Any + Send + Sync>;
 
 impl fmt::Debug for WeakTransport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -24,7 +29,11 @@ impl fmt::Debug for WeakTransport {
 impl WeakTransport {
     /// Returns a strong handle to the node; `None` if the node's last [`ClusterTransport`] was dropped.
     pub fn upgrade(&self) -> Option<ClusterTransport> {
-        self.inner.upgrade().map(|inner| ClusterTransport(inner, self.made_in.clone()))
+        self.upgrade_inner().map(|inner| ClusterTransport(inner, self.made_in.clone()))
+    }
+
+    pub(super) fn upgrade_inner(&self) -> Option<Arc<Inner>> {
+        Some(self.inner.upgrade()?.downcast().expect("only `downgrade` makes a weak handle"))
     }
 }
 
