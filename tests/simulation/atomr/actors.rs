@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use atomr_core::prelude::{Actor, ActorRef, ActorSystem, Context, Props, async_trait};
+use atomr_core::prelude::{Actor, ActorPath, ActorRef, ActorSystem, Context, Props, async_trait};
 use cluster_quic::atomr::{ActorHandle, RemoteActors};
 use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::{
@@ -35,6 +35,48 @@ impl<M: Send + 'static> Actor for Closure<M> {
 
     async fn handle(&mut self, ctx: &mut Context<Self>, message: M) {
         (self.0)(ctx, message);
+    }
+}
+
+type Start = dyn Fn(&mut Context<Watcher>) + Send + Sync;
+
+/// An actor that watches one other.
+#[derive(Clone)]
+pub(super) struct Watcher {
+    watch: Arc<Start>,
+    target: ActorPath,
+    on_terminated: Arc<dyn Fn() + Send + Sync>,
+}
+
+impl Watcher {
+    pub(super) fn of<M: Send + 'static>(
+        actors: &RemoteActors,
+        target: ActorHandle<M>,
+        on_terminated: impl Fn() + Send + Sync + 'static,
+    ) -> Props<Self> {
+        let actors = actors.clone();
+        let watcher = Self {
+            target: target.path().clone(),
+            watch: Arc::new(move |ctx| actors.watch(ctx, &target)),
+            on_terminated: Arc::new(on_terminated),
+        };
+        Props::create(move || watcher.clone())
+    }
+}
+
+#[async_trait]
+impl Actor for Watcher {
+    type Msg = ();
+
+    async fn pre_start(&mut self, ctx: &mut Context<Self>) {
+        (self.watch)(ctx);
+    }
+
+    async fn handle(&mut self, _: &mut Context<Self>, (): ()) {}
+
+    async fn on_terminated(&mut self, _: &mut Context<Self>, path: &ActorPath) {
+        assert_eq!(*path, self.target);
+        (self.on_terminated)();
     }
 }
 

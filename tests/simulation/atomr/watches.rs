@@ -3,37 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use atomr_core::prelude::{Actor, ActorPath, ActorRef, Context, Props, async_trait};
+use atomr_core::prelude::ActorRef;
 use cluster_quic::Config;
-use cluster_quic::atomr::{ActorHandle, RemoteActors};
 use cluster_quic::bench_support::with_extensions_of_0_1_4;
 use cluster_quic::simulation::{Link, Simulation};
 use tokio::time::sleep;
 
-use super::actors::{Node, nodes};
+use super::actors::{Node, Watcher, nodes};
 use super::secs;
 use super::world::address;
-
-struct Watcher {
-    actors: RemoteActors,
-    target: ActorHandle<u8>,
-    terminations: Arc<AtomicUsize>,
-}
-
-#[async_trait]
-impl Actor for Watcher {
-    type Msg = ();
-
-    async fn pre_start(&mut self, ctx: &mut Context<Self>) {
-        self.actors.watch(ctx, &self.target);
-    }
-
-    async fn handle(&mut self, _: &mut Context<Self>, (): ()) {}
-
-    async fn on_terminated(&mut self, _: &mut Context<Self>, _: &ActorPath) {
-        self.terminations.fetch_add(1, Ordering::Relaxed);
-    }
-}
 
 struct Watchers {
     actors: Vec<ActorRef<()>>,
@@ -45,14 +23,10 @@ impl Watchers {
     async fn start(node: &Node, host: usize, count: usize) -> Self {
         let terminations = Arc::<AtomicUsize>::default();
         let start = |n| {
-            let (actors, target) = (node.actors.clone(), node.handle(host, "target"));
             let terminations = Arc::clone(&terminations);
-            let new = move || Watcher {
-                actors: actors.clone(),
-                target: target.clone(),
-                terminations: Arc::clone(&terminations),
-            };
-            node.system.actor_of(Props::create(new), &format!("watcher-{host}-{n}")).unwrap()
+            let count_one = move || _ = terminations.fetch_add(1, Ordering::Relaxed);
+            let watcher = Watcher::of(&node.actors, node.handle::<u8>(host, "target"), count_one);
+            node.system.actor_of(watcher, &format!("watcher-{host}-{n}")).unwrap()
         };
         let actors = (0..count).map(start).collect();
         sleep(secs(10)).await;

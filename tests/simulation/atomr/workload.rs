@@ -3,12 +3,13 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
-use atomr_core::prelude::{Actor, ActorPath, ActorRef, ActorSystem, Context, Props, async_trait};
+use atomr_core::prelude::{Actor, ActorRef, ActorSystem, Context, Props, async_trait};
 use cluster_quic::atomr::{ActorHandle, RemoteActors, ReplyTo};
 use kit::Random;
 use serde::{Deserialize, Deserializer, Serialize};
 use tokio::time::{Instant, sleep};
 
+use super::actors::Watcher;
 use super::secs;
 use super::world::{World, address};
 
@@ -94,28 +95,6 @@ impl Actor for Worker {
             (Some((number, reply)), None) => reply.send(number),
             (None, None) => {}
         }
-    }
-}
-
-struct Watcher {
-    actors: RemoteActors,
-    target: ActorHandle<Message>,
-    number: usize,
-}
-
-#[async_trait]
-impl Actor for Watcher {
-    type Msg = ();
-
-    async fn pre_start(&mut self, ctx: &mut Context<Self>) {
-        self.actors.watch(ctx, &self.target);
-    }
-
-    async fn handle(&mut self, _: &mut Context<Self>, (): ()) {}
-
-    async fn on_terminated(&mut self, _: &mut Context<Self>, path: &ActorPath) {
-        assert_eq!(path, self.target.path());
-        ledger(|ledger| ledger.watches[self.number].terminations += 1);
     }
 }
 
@@ -223,9 +202,9 @@ impl Sender {
             ledger.watches.push(Watch { watcher: self.process, host, is_steady, terminations: 0 });
             ledger.watches.len() - 1
         });
-        let actors = self.actors.clone();
-        let new = move || Watcher { actors: actors.clone(), target: target.clone(), number };
-        self.system.actor_of(Props::create(new), &format!("watcher-{number}")).unwrap();
+        let count_one = move || ledger(|ledger| ledger.watches[number].terminations += 1);
+        let watcher = Watcher::of(&self.actors, target, count_one);
+        self.system.actor_of(watcher, &format!("watcher-{number}")).unwrap();
     }
 }
 
