@@ -7,12 +7,16 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use cluster_quic::bench_support::with_extensions_of_0_1_4;
 use cluster_quic::simulation::{Link, Simulation};
-use cluster_quic::{ClusterTransport, Config, ConfigBuilder, Feed, Method, StreamError};
+use cluster_quic::{
+    ByteStream, ClusterTransport, Config, ConfigBuilder, Feed, Method, StreamError,
+};
 use futures_util::future::join_all;
 use futures_util::stream;
 use kit::Log;
 use serde_bytes::ByteBuf;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
@@ -190,4 +194,46 @@ async fn a_node_says_what_it_does_for_lack_of_memory() {
             ),
         ],
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_callee_says_that_a_batch_waits_for_earlier_ones() {
+    const GET: Method<(), ()> = Method::new("kv/get");
+    let (log, _guard) = Log::begin(tracing::Level::DEBUG);
+    let (_simulation, [caller, callee]) = simulated(["sys"; 2].map(Config::builder));
+    ask_for_stats_at_each_decision(&log, &caller, &callee);
+    GET.serve(&callee, async |_, ()| Ok(())).unwrap();
+    let call = |_| GET.call(&caller, callee.address(), &());
+    call(0).await.unwrap();
+    // Calls are batched once the path has carried some packets without loss.
+    for _ in 0..10 {
+        join_all((0..1000).map(call)).await;
+    }
+    assert_explains(&log, &caller, &[("an incoming batch waits for earlier ones", "calls=")]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_says_why_a_slow_reader_gets_no_larger_window() {
+    let (log, _guard) = Log::begin(tracing::Level::DEBUG);
+    // Without credit for the whole connection, each stream asks for its own window.
+    let config = |name| with_extensions_of_0_1_4(Config::builder(name));
+    let (_simulation, [writer, reader]) = simulated(["sys"; 2].map(config));
+    ask_for_stats_at_each_decision(&log, &writer, &reader);
+    let read_slowly = async |mut stream: ByteStream| {
+        while stream.read_exact(&mut vec![0; 16 << 10]).await.is_ok() {
+            sleep(SECOND / 10).await;
+        }
+    };
+    let read_quickly = async |mut stream: ByteStream| drop(copy(&mut stream, &mut sink()).await);
+    reader.on_stream("slow", read_slowly).unwrap();
+    reader.on_stream("quick", read_quickly).unwrap();
+    let peer = writer.peer(reader.address()).unwrap();
+    // The quick stream opens the congestion window, and so the slow one asks for more.
+    let write = async |(name, after)| {
+        sleep(after).await;
+        let mut stream = peer.open_stream(name).await.unwrap();
+        stream.write_all(&vec![0; 16 << 20]).await.unwrap();
+    };
+    join_all([("slow", Duration::ZERO), ("quick", 5 * SECOND)].map(write)).await;
+    assert_explains(&log, &writer, &[("refusing a stream a larger window", "bytes are unread")]);
 }

@@ -16,7 +16,7 @@ use crate::error::CallError;
 use crate::messaging::rpc::call::server::{Callee, Server, Source, reject};
 use crate::messaging::rpc::call::throttle::send_response;
 use crate::messaging::rpc::messages::{expect_end, keeping, read_exact, receive, write_all};
-use crate::node_state::decisions::log_decision;
+use crate::node_state::decisions::{log_decision, logs_decisions};
 use crate::node_state::memory::Charge;
 use crate::peer::limits::Held;
 use crate::util::tasks::{after_ready_tasks, until};
@@ -135,6 +135,9 @@ pub(crate) async fn serve<C: Callee>(
     }
     let calling = async {
         let mut running = Calls::default();
+        if logs_decisions!() && negotiated.starts.try_lock().is_err() {
+            log_decision!(%peer, calls = calls.len(), "an incoming batch waits for earlier ones to start");
+        }
         let (mut turn, mut has_waited) = (negotiated.starts.lock().await, true);
         for call in calls {
             // Under overload the wait for a turn is long, and callers give up meanwhile.
