@@ -1,7 +1,7 @@
 //! [`Sentry`]: runs beside each exposed actor, and tells its watchers on other nodes when it stops.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 
 use atomr_core::actor::{
     Actor, ActorPath, ActorRef, ActorSystem, ActorSystemError, Context, Props,
@@ -25,9 +25,8 @@ impl ExposureId {
 /// An actor, because atomr tells only actors when an actor stops.
 pub(super) struct Sentry<M: Send + 'static> {
     actor: ActorRef<M>,
-    id: ExposureId,
-    exposed_by: Weak<Inner>,
-    has_stopped: Arc<AtomicBool>,
+    /// A closure, because [`Inner`] in a field would make each of the actor's methods slow to compile.
+    on_stop: Arc<dyn Fn() + Send + Sync>,
 }
 
 impl<M: Send + 'static> Sentry<M> {
@@ -39,12 +38,14 @@ impl<M: Send + 'static> Sentry<M> {
         has_stopped: Arc<AtomicBool>,
     ) -> Result<ActorRef<()>, ActorSystemError> {
         let (actor, exposed_by) = (actor.clone(), Arc::downgrade(exposed_by));
-        let new = move || Self {
-            actor: actor.clone(),
-            id,
-            exposed_by: exposed_by.clone(),
-            has_stopped: Arc::clone(&has_stopped),
-        };
+        let path = actor.path().to_string_without_address();
+        let on_stop = Arc::new(move || {
+            let Some(exposed_by) = exposed_by.upgrade() else { return };
+            has_stopped.store(true, Ordering::Release);
+            exposed_by.withdraw(&path, id);
+            exposed_by.tell_watchers(id, &path);
+        });
+        let new = move || Self { actor: actor.clone(), on_stop: on_stop.clone() };
         system.actor_of(Props::create(new), &format!("cluster-quic-sentry-{}", id.0))
     }
 }
@@ -68,10 +69,6 @@ impl<M: Send + 'static> Actor for Sentry<M> {
 
     /// The actor has stopped, or the whole actor system stops.
     async fn post_stop(&mut self, _: &mut Context<Self>) {
-        let Some(exposed_by) = self.exposed_by.upgrade() else { return };
-        let path = self.actor.path().to_string_without_address();
-        self.has_stopped.store(true, Ordering::Release);
-        exposed_by.withdraw(&path, self.id);
-        exposed_by.tell_watchers(self.id, &path);
+        (self.on_stop)();
     }
 }
