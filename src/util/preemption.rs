@@ -38,3 +38,21 @@ impl ThreadUsage {
             .then(|| now.cpu_time.saturating_sub(self.cpu_time))
     }
 }
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::thread;
+
+    use super::*;
+
+    #[test]
+    fn the_time_for_which_a_thread_has_blocked_is_its_own() {
+        let _rival = kit::Rival::start();
+        let usage = ThreadUsage::now().unwrap();
+        for _ in 0..5 {
+            thread::yield_now();
+            thread::sleep(Duration::from_millis(5));
+        }
+        assert_eq!(usage.cpu_time_if_preempted(), None);
+    }
+}
