@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use tokio::sync::watch;
 
@@ -13,6 +14,7 @@ pub(crate) struct Subscriptions {
     unfinished: AtomicU64,
     /// Each subscription of a finite feed holds a receiver.
     finite: watch::Sender<()>,
+    slow_polls_micros: AtomicU64,
 }
 
 impl Subscriptions {
@@ -24,6 +26,15 @@ impl Subscriptions {
     /// The first step of a shutdown waits until the result is dropped, as for a finite feed.
     pub(crate) fn hold(&self) -> watch::Receiver<()> {
         self.finite.subscribe()
+    }
+
+    pub(crate) fn add_slow_poll(&self, took: Duration) {
+        self.slow_polls_micros.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
+    }
+
+    /// How long the streams of all feeds have computed during the shutdown.
+    pub(crate) fn time_in_slow_polls(&self) -> Duration {
+        Duration::from_micros(self.slow_polls_micros.load(Ordering::Relaxed))
     }
 
     /// How many the end of the node has interrupted, once it has ended.

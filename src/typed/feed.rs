@@ -51,8 +51,9 @@ use crate::wire::bidi::Tier;
 /// up to 1 MiB of further items that are ready, such as those left in a channel. It waits up to 250 ms for a slow subscriber,
 /// or for a stream that computes its items. Then the subscriber gets an error, and the
 /// [shutdown report](crate::ShutdownReport::interrupted_subscriptions) counts the subscription as interrupted.
-/// On systems other than Linux, a stream that is preempted again and again also counts as computing.
 /// To make a shutdown wait for the end of the stream, declare the feed [`finite`](Self::finite).
+///
+/// A stream computes if its polls take more than 20 µs. On Linux, time for which its thread is preempted does not count.
 ///
 /// On a slow link, delivering the yielded items takes as long as a few hundred KiB for each busy subscription do. A last item of over
 /// 192 KiB is lost if the subscriber has no room for it within 1 s, because it has set `stream_window` or is short of memory.

@@ -1,4 +1,4 @@
-//! Tells the time that a thread has worked from the time that it has lost to other threads. Only Linux reports it.
+//! Tells the time that a thread has worked from the time that it has lost to other threads. It is implemented only for Linux.
 
 use std::time::Duration;
 

@@ -176,6 +176,7 @@ impl Out {
         // A stream that yields between its items, or computes them, never runs out. So after the deadline either is final.
         let mut is_over = false;
         let mut slow_polls = SlowPolls::default();
+        let node = Arc::clone(&self.node);
         let mut items = pin!(stream::poll_fn(move |cx| {
             if is_over {
                 return Poll::Pending;
@@ -185,9 +186,13 @@ impl Out {
             let asked = Instant::now();
             let next = items.as_mut().poll_next(cx);
             let now = Instant::now();
-            slow_polls.on_poll(now - asked, usage.and_then(ThreadUsage::cpu_time_if_preempted));
+            let cpu_time = usage.and_then(ThreadUsage::cpu_time_if_preempted);
+            if let Some(took) = slow_polls.on_poll(now - asked, cpu_time) {
+                node.subscriptions.add_slow_poll(took);
+            }
             let has_paused = next.is_pending() && coop::has_budget_remaining();
-            is_over = now >= deadline && (has_paused || slow_polls.is_computing(GRACE));
+            let is_computing = slow_polls.is_computing(node.subscriptions.time_in_slow_polls());
+            is_over = now >= deadline && (has_paused || is_computing);
             next
         }));
         loop {
