@@ -1,8 +1,17 @@
 //! Tells the time that a thread has worked from the time that it has lost to other threads. It is implemented only for Linux.
 
-use std::time::Duration;
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+/// A thread asks the kernel at most once in this time, because that costs more than many quick polls do.
+const MAX_AGE: Duration = Duration::from_micros(20);
+
+thread_local! {
+    static LATEST: Cell<Option<(Instant, ThreadUsage)>> = const { Cell::new(None) };
+}
 
 /// What the kernel has counted for the current thread.
+#[derive(Clone, Copy)]
 pub(crate) struct ThreadUsage {
     cpu_time: Duration,
     times_preempted: u64,
@@ -10,9 +19,21 @@ pub(crate) struct ThreadUsage {
 }
 
 impl ThreadUsage {
-    /// Takes two system calls.
-    #[cfg(target_os = "linux")]
+    /// The usage now. It is estimated from the latest one, unless that is older than [`MAX_AGE`].
     pub(crate) fn now() -> Option<Self> {
+        if let Some((read_at, latest)) = LATEST.get()
+            && let age = read_at.elapsed()
+            && age <= MAX_AGE
+        {
+            return Some(Self { cpu_time: latest.cpu_time + age, ..latest });
+        }
+        let usage = Self::read()?;
+        LATEST.set(Some((Instant::now(), usage)));
+        Some(usage)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn read() -> Option<Self> {
         use nix::sys::resource::{UsageWho, getrusage};
         use nix::time::ClockId;
 
@@ -26,14 +47,14 @@ impl ThreadUsage {
     }
 
     #[cfg(not(target_os = "linux"))]
-    pub(crate) fn now() -> Option<Self> {
+    fn read() -> Option<Self> {
         None
     }
 
     /// The CPU time since this was taken, if the thread has spent all the remaining time preempted. A thread that has blocked
     /// has spent some of it on its own account.
     pub(crate) fn cpu_time_if_preempted(self) -> Option<Duration> {
-        let now = Self::now()?;
+        let now = Self::read()?;
         (now.times_preempted > self.times_preempted && now.times_blocked == self.times_blocked)
             .then(|| now.cpu_time.saturating_sub(self.cpu_time))
     }

@@ -181,12 +181,12 @@ impl Out {
             if is_over {
                 return Poll::Pending;
             }
-            // This costs more than a quick poll does, so it begins after the first slow one.
+            // A stream without slow polls is spared this cost.
             let usage = if slow_polls.is_empty() { None } else { ThreadUsage::now() };
             let asked = Instant::now();
             let next = items.as_mut().poll_next(cx);
             let now = Instant::now();
-            let cpu_time = usage.and_then(ThreadUsage::cpu_time_if_preempted);
+            let cpu_time = || usage?.cpu_time_if_preempted();
             if let Some(took) = slow_polls.on_poll(now - asked, cpu_time) {
                 node.subscriptions.add_slow_poll(took);
             }

@@ -27,9 +27,11 @@ impl SlowPolls {
     pub(super) fn on_poll(
         &mut self,
         elapsed: Duration,
-        cpu_time_if_preempted: Option<Duration>,
+        cpu_time_if_preempted: impl FnOnce() -> Option<Duration>,
     ) -> Option<Duration> {
-        let took = cpu_time_if_preempted.map_or(elapsed, |cpu_time| cpu_time.min(elapsed));
+        // Asking takes system calls, which a quick poll does not need.
+        let cpu_time = if elapsed > READY_WITHIN { cpu_time_if_preempted() } else { None };
+        let took = cpu_time.map_or(elapsed, |cpu_time| cpu_time.min(elapsed));
         if took <= READY_WITHIN {
             self.in_a_row = Tally::default();
             return None;
@@ -84,7 +86,7 @@ mod tests {
         let position = polls.iter().position(|&(elapsed, cpu_time)| {
             let micros = Duration::from_micros;
             of_node +=
-                slow_polls.on_poll(micros(elapsed), cpu_time.map(micros)).unwrap_or_default();
+                slow_polls.on_poll(micros(elapsed), || cpu_time.map(micros)).unwrap_or_default();
             slow_polls.is_computing(of_node)
         });
         position.map(|index| index + 1)
