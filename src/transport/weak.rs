@@ -17,7 +17,7 @@ pub struct WeakTransport {
 }
 
 /// A `Weak<Inner>` whose type is erased. For each `#[async_trait]` method of a type that holds it, such as an actor, the compiler
-/// would otherwise prove anew that all of the node's types are `Send`. That takes seconds.
+/// would otherwise prove again that all of the node's types are `Send`. That takes seconds.
 pub(super) type WeakInner = Weak<dyn Any + Send + Sync>;
 
 impl fmt::Debug for WeakTransport {

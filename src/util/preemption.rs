@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-/// A thread asks the kernel at most once in this time, because that costs more than many quick polls do.
+/// How long a reading is reused, because asking the kernel costs more than many quick polls do.
 const MAX_AGE: Duration = Duration::from_micros(20);
 
 thread_local! {
@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn the_time_for_which_a_thread_has_blocked_is_its_own() {
-        let _rival = kit::Rival::start();
+        let _busy_thread = kit::BusyThread::start();
         let usage = ThreadUsage::now().unwrap();
         for _ in 0..5 {
             thread::yield_now();

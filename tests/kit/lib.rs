@@ -2,6 +2,8 @@
 
 #![allow(missing_docs, clippy::new_without_default, reason = "not published")]
 
+#[cfg(target_os = "linux")]
+mod busy_thread;
 #[cfg(feature = "simulation")]
 pub mod crowd;
 pub mod ed25519;
@@ -20,8 +22,6 @@ pub mod process;
 mod random;
 #[cfg(feature = "simulation")]
 pub mod raw;
-#[cfg(target_os = "linux")]
-mod rival;
 #[cfg(feature = "simulation")]
 pub mod seeds;
 #[cfg(target_os = "linux")]
@@ -34,6 +34,8 @@ pub mod trickle;
 mod until;
 mod watchdog;
 
+#[cfg(target_os = "linux")]
+pub use busy_thread::BusyThread;
 pub use events::{dial_failed, down, event, incoming_refused};
 pub use folder::Folder;
 pub use identity::{HOST, identity, new_identity};
@@ -42,8 +44,6 @@ pub use node::Node;
 pub use percentile::percentile;
 pub use port::free_port;
 pub use random::Random;
-#[cfg(target_os = "linux")]
-pub use rival::Rival;
 #[cfg(feature = "simulation")]
 pub use testbed::Testbed;
 pub use until::{LIMIT, until};

@@ -78,7 +78,7 @@ async fn a_shutdown_soon_ends_a_feed_that_computes_its_items() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_shutdown_soon_ends_a_feed_that_computes_and_is_preempted() {
-    let _rival = kit::Rival::start();
+    let _busy_thread = kit::BusyThread::start();
     assert_shutdown_soon_ends_a_feed(|| {
         std::thread::yield_now();
         std::thread::sleep(MS(5));
@@ -109,7 +109,7 @@ async fn a_shutdown_delivers_the_ready_items_of_a_feed_that_is_preempted() {
             }))
         })
         .unwrap();
-    let _rival = kit::Rival::start();
+    let _busy_thread = kit::BusyThread::start();
     let mut items = READY.subscribe(&client, server.address(), &()).await.unwrap();
     server.shutdown(30 * SECOND).await;
     while let Some(item) = items.recv().await {

@@ -9,12 +9,12 @@ use nix::unistd::Pid;
 const THIS_THREAD: Pid = Pid::from_raw(0);
 
 /// Until it is dropped, the current thread shares its CPU with a busy thread. So [`thread::yield_now`] loses a time slice.
-pub struct Rival {
+pub struct BusyThread {
     former_cpus: CpuSet,
     _stops_on_drop: Sender<()>,
 }
 
-impl Rival {
+impl BusyThread {
     pub fn start() -> Self {
         let former_cpus = sched_getaffinity(THIS_THREAD).unwrap();
         let mut one_cpu = CpuSet::new();
@@ -27,7 +27,7 @@ impl Rival {
     }
 }
 
-impl Drop for Rival {
+impl Drop for BusyThread {
     fn drop(&mut self) {
         sched_setaffinity(THIS_THREAD, &self.former_cpus).unwrap();
     }
