@@ -54,7 +54,8 @@ use crate::wire::bidi::Tier;
 /// To make a shutdown wait for the end of the stream, declare the feed [`finite`](Self::finite).
 ///
 /// A stream counts as computing after some polls of more than 20 µs each. Those take up to 25 ms and two polls, even if the 250 ms are
-/// over. On Linux, time for which its thread is preempted or has yielded the CPU does not count.
+/// over. On Linux, time for which its thread is preempted or has yielded the CPU does not count. Elsewhere it counts, so a stream
+/// whose slow polls have quick ones in between gets 250 ms in place of the 25 ms.
 ///
 /// On a slow link, delivering the yielded items takes as long as a few hundred KiB for each busy subscription do. A last item of over
 /// 192 KiB is lost if the subscriber has no room for it within 1 s, because it has set `stream_window` or is short of memory.

@@ -8,6 +8,10 @@ use crate::util::tasks::TURN;
 const READY_WITHIN: Duration = Duration::from_micros(20);
 /// Interrupts and page faults make some polls of any stream slow. So much time in slow polls is put down to them.
 const NOISE: Duration = Duration::from_millis(25);
+/// How long one stream may spend in slow polls that have quick ones in between. Where preemption is not measured, a few lost time
+/// slices would exceed [`NOISE`].
+const SCATTERED_LIMIT: Duration =
+    if cfg!(target_os = "linux") { NOISE } else { Duration::from_millis(250) };
 
 /// The time that one stream has spent in slow polls during a shutdown.
 #[derive(Default)]
@@ -46,7 +50,7 @@ impl SlowPolls {
     /// the allowance for [`NOISE`], so that a shutdown does not grant it once for each.
     pub(super) fn is_computing(&self, of_node: Duration) -> bool {
         let computes_each_item = self.in_a_row.without_longest() > TURN && of_node > NOISE;
-        let computes_several_at_once = self.all.without_longest() > NOISE;
+        let computes_several_at_once = self.all.without_longest() > SCATTERED_LIMIT;
         computes_each_item || computes_several_at_once
     }
 }
@@ -124,7 +128,8 @@ mod tests {
 
     #[test]
     fn a_stream_that_computes_several_items_at_once_gets_the_allowance() {
-        assert_eq!(polls_until_computing(ALONE, &[took(5000), took(1)].repeat(100)), Some(13));
+        let polls = if cfg!(target_os = "linux") { 13 } else { 103 };
+        assert_eq!(polls_until_computing(ALONE, &[took(5000), took(1)].repeat(100)), Some(polls));
     }
 
     #[test]
