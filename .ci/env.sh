@@ -7,6 +7,7 @@ export CARGO_TERM_COLOR=never RUST_BACKTRACE=1
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 # Nothing is edited or debugged here.
 export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG="${CARGO_PROFILE_DEV_DEBUG:-false}"
+export RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/rustc-wrapper
 
 tools="${XDG_CACHE_HOME:-$HOME/.cache}/cluster-quic-ci"
 
