@@ -14,7 +14,7 @@ pub(crate) struct Subscriptions {
     unfinished: AtomicU64,
     /// Each subscription of a finite feed holds a receiver.
     finite: watch::Sender<()>,
-    slow_polls_micros: AtomicU64,
+    computing_nanos: AtomicU64,
 }
 
 impl Subscriptions {
@@ -28,13 +28,13 @@ impl Subscriptions {
         self.finite.subscribe()
     }
 
-    pub(crate) fn add_slow_poll(&self, took: Duration) {
-        self.slow_polls_micros.fetch_add(took.as_micros() as u64, Ordering::Relaxed);
+    pub(crate) fn add_computing_time(&self, took: Duration) {
+        self.computing_nanos.fetch_add(took.as_nanos() as u64, Ordering::Relaxed);
     }
 
     /// How long the streams of all feeds have computed during the shutdown.
-    pub(crate) fn time_in_slow_polls(&self) -> Duration {
-        Duration::from_micros(self.slow_polls_micros.load(Ordering::Relaxed))
+    pub(crate) fn computing_time(&self) -> Duration {
+        Duration::from_nanos(self.computing_nanos.load(Ordering::Relaxed))
     }
 
     /// How many the end of the node has interrupted, once it has ended.

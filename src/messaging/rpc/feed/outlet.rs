@@ -187,11 +187,9 @@ impl Out {
             let next = items.as_mut().poll_next(cx);
             let now = Instant::now();
             let cpu_time = || usage?.cpu_time_if_preempted();
-            if let Some(took) = slow_polls.on_poll(now - asked, cpu_time) {
-                node.subscriptions.add_slow_poll(took);
-            }
+            node.subscriptions.add_computing_time(slow_polls.on_poll(now - asked, cpu_time));
             let has_paused = next.is_pending() && coop::has_budget_remaining();
-            let is_computing = slow_polls.is_computing(node.subscriptions.time_in_slow_polls());
+            let is_computing = slow_polls.is_computing(node.subscriptions.computing_time());
             is_over = now >= deadline && (has_paused || is_computing);
             next
         }));

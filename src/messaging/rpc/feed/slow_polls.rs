@@ -4,72 +4,59 @@ use std::time::Duration;
 
 use crate::util::tasks::TURN;
 
-/// A stream that takes longer for each item computes them, and has none ready.
+/// A poll that only takes an item from a queue is done within this time.
+const NO_WORK: Duration = Duration::from_micros(2);
+/// A longer poll is slow.
 const READY_WITHIN: Duration = Duration::from_micros(20);
-/// Interrupts and page faults make some polls of any stream slow. So much time in slow polls is put down to them.
+/// Interrupts and page faults make some polls of any stream slow. So much work of all streams is put down to them.
 const NOISE: Duration = Duration::from_millis(25);
-/// How long one stream may spend in slow polls that have quick ones in between. Where preemption is not measured, a few lost time
-/// slices would exceed [`NOISE`].
-const SCATTERED_LIMIT: Duration =
-    if cfg!(target_os = "linux") { NOISE } else { Duration::from_millis(250) };
 
-/// The time that one stream has spent in slow polls during a shutdown.
+/// How long one stream's polls have taken during a shutdown.
 #[derive(Default)]
 pub(super) struct SlowPolls {
-    /// Since its last quick poll.
-    in_a_row: Tally,
-    all: Tally,
+    /// How many of the latest polls were slow.
+    in_a_row: u32,
+    /// The time in all polls of more than [`NO_WORK`].
+    work: Duration,
+    longest: Duration,
 }
 
 impl SlowPolls {
     pub(super) fn is_empty(&self) -> bool {
-        self.all.total.is_zero()
+        self.longest <= READY_WITHIN
     }
 
-    /// A poll that is known to have been preempted counts only with its CPU time. For a slow poll, returns how much more time
-    /// now counts against the stream.
+    /// A poll that is known to have been preempted adds only its CPU time to the work. Returns how much more time now counts
+    /// against the stream.
     pub(super) fn on_poll(
         &mut self,
         elapsed: Duration,
         cpu_time_if_preempted: impl FnOnce() -> Option<Duration>,
-    ) -> Option<Duration> {
+    ) -> Duration {
+        let is_slow = elapsed > READY_WITHIN;
+        self.in_a_row = if is_slow { self.in_a_row.saturating_add(1) } else { 0 };
         // Asking takes system calls, which a quick poll does not need.
-        let cpu_time = if elapsed > READY_WITHIN { cpu_time_if_preempted() } else { None };
+        let cpu_time = if is_slow { cpu_time_if_preempted() } else { None };
         let took = cpu_time.map_or(elapsed, |cpu_time| cpu_time.min(elapsed));
-        if took <= READY_WITHIN {
-            self.in_a_row = Tally::default();
-            return None;
+        let before = self.excess();
+        if took > NO_WORK {
+            self.work += took;
+            self.longest = self.longest.max(took);
         }
-        let before = self.all.without_longest();
-        self.in_a_row.add(took);
-        self.all.add(took);
-        Some(self.all.without_longest() - before)
+        self.excess() - before
     }
 
     /// Whether the stream computes its items. `of_node` is the time that counts against all of the node's streams. They share
     /// the allowance for [`NOISE`], so that a shutdown does not grant it once for each.
+    ///
+    /// Slow polls with quick ones in between never suffice: programs rely on the end of a stream that makes its items in pages.
     pub(super) fn is_computing(&self, of_node: Duration) -> bool {
-        let computes_each_item = self.in_a_row.without_longest() > TURN && of_node > NOISE;
-        let computes_several_at_once = self.all.without_longest() > SCATTERED_LIMIT;
-        computes_each_item || computes_several_at_once
-    }
-}
-
-#[derive(Default)]
-struct Tally {
-    total: Duration,
-    longest: Duration,
-}
-
-impl Tally {
-    fn add(&mut self, took: Duration) {
-        self.total += took;
-        self.longest = self.longest.max(took);
+        self.in_a_row > 1 && !self.excess().is_zero() && of_node > NOISE
     }
 
-    /// On a busy host, a poll may lose a whole time slice without being known as preempted.
-    fn without_longest(&self) -> Duration {
-        self.total - self.longest
+    /// The work beyond a [`TURN`] and the longest poll, which may have lost a time slice without being known as preempted.
+    fn excess(&self) -> Duration {
+        (self.work - self.longest).saturating_sub(TURN)
     }
 }
 
@@ -89,8 +76,7 @@ mod tests {
         let mut slow_polls = SlowPolls::default();
         let position = polls.iter().position(|&(elapsed, cpu_time)| {
             let micros = Duration::from_micros;
-            of_node +=
-                slow_polls.on_poll(micros(elapsed), || cpu_time.map(micros)).unwrap_or_default();
+            of_node += slow_polls.on_poll(micros(elapsed), || cpu_time.map(micros));
             slow_polls.is_computing(of_node)
         });
         position.map(|index| index + 1)
@@ -109,8 +95,15 @@ mod tests {
 
     #[test]
     fn a_ready_stream_may_be_preempted_beside_computing_ones() {
-        let polls = [took(70), took(140), (12_000, Some(5)), (12_000, Some(5))];
-        assert_eq!(polls_until_computing(BESIDE_COMPUTING_STREAMS, &polls.repeat(100)), None);
+        let preempted = vec![(12_000, Some(5)); 30];
+        let polls = [vec![took(70), took(140)], preempted].concat();
+        assert_eq!(polls_until_computing(BESIDE_COMPUTING_STREAMS, &polls), None);
+    }
+
+    #[test]
+    fn a_long_queue_is_no_work() {
+        let polls = [vec![took(1); 10_000], vec![took(70), took(140)]].concat();
+        assert_eq!(polls_until_computing(BESIDE_COMPUTING_STREAMS, &polls), None);
     }
 
     #[test]
@@ -127,9 +120,15 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_that_computes_several_items_at_once_gets_the_allowance() {
-        let polls = if cfg!(target_os = "linux") { 13 } else { 103 };
-        assert_eq!(polls_until_computing(ALONE, &[took(5000), took(1)].repeat(100)), Some(polls));
+    fn a_stream_that_makes_its_items_in_pages_goes_on() {
+        let polls = [took(5000), took(1)].repeat(1000);
+        assert_eq!(polls_until_computing(BESIDE_COMPUTING_STREAMS, &polls), None);
+    }
+
+    #[test]
+    fn work_in_quick_polls_uses_up_the_allowance_too() {
+        let polls = [vec![took(15); 2000], vec![took(25); 100]].concat();
+        assert_eq!(polls_until_computing(ALONE, &polls), Some(2002));
     }
 
     #[test]
