@@ -4,6 +4,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::Poll;
+use std::time::Duration;
 
 use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::{ClusterTransport, Config, Feed, InProcessNetwork, Runtime, Subscription};
@@ -11,9 +12,9 @@ use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt, stream};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_bytes::ByteBuf;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio::task::{JoinSet, yield_now};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, advance, sleep, timeout};
 
 use crate::{MS, SECOND};
 
@@ -115,6 +116,77 @@ async fn a_shutdown_delivers_the_ready_items_of_a_feed_that_is_preempted() {
     while let Some(item) = items.recv().await {
         assert_eq!(item, Ok(()));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_delivers_the_ready_items_of_merged_channels() {
+    const MERGED: Feed<(), u32> = Feed::new("merged");
+    let [client, server] = in_process(Runtime::Current);
+    let (start, started) = watch::channel(());
+    MERGED
+        .serve_with(&server, started, async |mut started, _, ()| {
+            let channels = stream::select_all((0..4).map(|_| {
+                let (sender, mut receiver) = mpsc::unbounded_channel();
+                (0..250).for_each(|item| sender.send(item).unwrap());
+                stream::poll_fn(move |cx| receiver.poll_recv(cx))
+            }));
+            Ok(async move { started.changed().map(|_| channels).await }.flatten_stream())
+        })
+        .unwrap();
+    let items = MERGED.subscribe(&client, server.address(), &()).await.unwrap();
+    start.send(()).unwrap();
+    server.shutdown(30 * SECOND).await;
+    assert_eq!(items.filter_map(async |item| item.ok()).count().await, 1000);
+}
+
+/// A server with 900 ready items shuts down, and is then `busy_for` some time. Returns how many items reach a subscriber that takes
+/// `time_per_item`, and how long the shutdown takes.
+async fn shutdown_with_a_backlog(busy_for: Duration, time_per_item: Duration) -> (usize, Duration) {
+    const BACKLOG: Feed<(), ByteBuf> = Feed::new("backlog");
+    let simulation = Simulation::new(1, Link::new().delay(MS(1)));
+    let config = Config::builder("test").stream_window(64 << 10).build().unwrap();
+    let [client, server] =
+        ["client", "server"].map(|host| simulation.start(config.clone(), host).unwrap());
+    let (start, started) = watch::channel(());
+    BACKLOG
+        .serve_with(&server, started, move |mut started, _, ()| async move {
+            let items = async move {
+                started.changed().await.unwrap();
+                // Moves the clock without yielding, as other work on this thread would.
+                advance(busy_for).now_or_never();
+                stream::repeat(vec![0; 1000].into()).take(900)
+            };
+            Ok(items.flatten_stream())
+        })
+        .unwrap();
+    let mut items = BACKLOG.subscribe(&client, server.address(), &()).await.unwrap();
+    let reader = tokio::spawn(async move {
+        let mut received = 0;
+        while let Some(Ok(_)) = items.recv().await {
+            received += 1;
+            if !time_per_item.is_zero() {
+                sleep(time_per_item).await;
+            }
+        }
+        received
+    });
+    start.send(()).unwrap();
+    let begun = Instant::now();
+    server.shutdown(30 * SECOND).await;
+    let took = begun.elapsed();
+    (reader.await.unwrap(), took)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_does_not_count_the_servers_own_delay_against_a_subscriber() {
+    let (received, _) = shutdown_with_a_backlog(MS(300), Duration::ZERO).await;
+    assert_eq!(received, 900);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_adds_up_its_short_waits_for_a_slow_subscriber() {
+    let (received, took) = shutdown_with_a_backlog(Duration::ZERO, MS(2)).await;
+    assert!(received < 900 && took < MS(500), "{received} items in {took:?}");
 }
 
 #[tokio::test(start_paused = true)]

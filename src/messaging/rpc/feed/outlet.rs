@@ -12,7 +12,7 @@ use futures_util::stream;
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::task::{coop, yield_now};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use super::batch::Batch;
 use super::demand::Demand;
@@ -68,6 +68,18 @@ pub(crate) struct Out {
 
 /// The shutdown has ended a subscription before its stream did.
 struct Interrupted;
+
+/// How much longer a shutdown waits for a subscriber. Time that the server spends on its other subscriptions does not count.
+struct Patience(Duration);
+
+impl Patience {
+    async fn wait_for(&mut self, permit: impl Future<Output = ()>) -> Result<(), Interrupted> {
+        let begun = Instant::now();
+        timeout(self.0, permit).await.map_err(|_| Interrupted)?;
+        self.0 = self.0.saturating_sub(begun.elapsed());
+        Ok(())
+    }
+}
 
 /// Whether a [`Handling`] that has `ended` so was [`Interrupted`].
 pub(crate) fn is_interrupted(ended: &Result<Result<(), Failure>, CallError>) -> bool {
@@ -193,19 +205,20 @@ impl Out {
             is_over = now >= deadline && (has_paused || is_computing);
             next
         }));
+        let mut patience = Patience(GRACE);
         loop {
             if self.used >= limit {
                 return Err(Interrupted);
             }
             if self.credit.is_some() {
                 // Only its credit shows a slow subscriber. The stream that it shares is merely busy.
-                timeout_at(deadline, self.credited()).await.map_err(|_| Interrupted)?;
+                patience.wait_for(self.credited()).await?;
                 self.flow_permits().await;
             } else {
-                timeout_at(deadline, self.flow_permits()).await.map_err(|_| Interrupted)?;
+                patience.wait_for(self.flow_permits()).await?;
             }
             self.take_turn().await;
-            timeout_at(deadline, self.memory_permits()).await.map_err(|_| Interrupted)?;
+            patience.wait_for(self.memory_permits()).await?;
             let ready = poll_fn(|cx| match items.as_mut().poll_next(cx) {
                 // Without a budget, even a full channel is pending.
                 Poll::Pending if coop::has_budget_remaining() => Poll::Ready(Err(Interrupted)),
@@ -375,5 +388,9 @@ impl Out {
 }
 
 fn poll_once<S: Stream>(mut items: Pin<&mut S>) -> impl Future<Output = Poll<Option<S::Item>>> {
-    poll_fn(move |cx| Poll::Ready(items.as_mut().poll_next(cx)))
+    poll_fn(move |cx| {
+        // Without a budget, tokio defers the wakers of a stream's channels. Until they are woken, merged channels look empty.
+        let has_budget = coop::has_budget_remaining();
+        Poll::Ready(if has_budget { items.as_mut().poll_next(cx) } else { Poll::Pending })
+    })
 }
