@@ -49,14 +49,15 @@ use crate::wire::bidi::Tier;
 ///
 /// A server that [shuts down](ClusterTransport::shutdown) still delivers every item that the stream has yielded, unless the shutdown's
 /// deadline comes first. It also sends up to 1 MiB of further items that are ready, such as those left in a channel. Each item
-/// counts with 64 bytes more than its length. The server waits up to 250 ms in all for a slow subscriber or link, and 250 ms
-/// for a stream that computes its items. Then the subscriber gets an error, and the
+/// counts with 64 bytes more than its encoded length. For each subscription, the server waits up to 250 ms for a slow subscriber,
+/// or for a stream that computes its items. Then the subscriber gets an error, and the
 /// [shutdown report](crate::ShutdownReport::interrupted_subscriptions) counts the subscription as interrupted.
 /// To make a shutdown wait for the end of the stream, declare the feed [`finite`](Self::finite).
 ///
-/// A stream counts as computing when two polls in a row take more than 20 µs each, provided that it has worked for 250 µs and the
-/// node's streams for 25 ms in all. On Linux, time for which a thread is preempted is not work. A stream that computes many items at
-/// once, such as a page of rows, usually counts as ready. If it is endless, it goes on until the 1 MiB or the shutdown's deadline.
+/// A stream counts as computing when two polls in a row take more than 20 µs each, unless it has done almost no work or the node's
+/// streams have worked for less than about 25 ms together. On Linux, time for which a thread is preempted is not work. A stream that
+/// computes many items at once, such as a page of rows, usually counts as ready. If it is endless and its subscriber keeps up, it
+/// goes on until it has sent 1 MiB or the shutdown's deadline passes.
 ///
 /// On a slow link, delivering the yielded items takes as long as a few hundred KiB for each busy subscription do. A last item of over
 /// 192 KiB is lost if the subscriber has no room for it within 1 s, because it has set `stream_window` or is short of memory.

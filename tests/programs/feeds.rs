@@ -120,23 +120,52 @@ async fn a_shutdown_delivers_the_ready_items_of_a_feed_that_is_preempted() {
 
 #[tokio::test(start_paused = true)]
 async fn a_shutdown_delivers_the_ready_items_of_merged_channels() {
-    const MERGED: Feed<(), u32> = Feed::new("merged");
-    let [client, server] = in_process(Runtime::Current);
-    let (start, started) = watch::channel(());
-    MERGED
-        .serve_with(&server, started, async |mut started, _, ()| {
-            let channels = stream::select_all((0..4).map(|_| {
-                let (sender, mut receiver) = mpsc::unbounded_channel();
-                (0..250).for_each(|item| sender.send(item).unwrap());
-                stream::poll_fn(move |cx| receiver.poll_recv(cx))
-            }));
-            Ok(async move { started.changed().map(|_| channels).await }.flatten_stream())
-        })
+    /// The request asks for every n-th item of four channels.
+    const MERGED: Feed<usize, usize> = Feed::new("merged");
+    for (step, rounds_before_shutdown) in [(1, 0), (3, 0), (200, 0), (3, 2), (3, 3), (3, 4)] {
+        let [client, server] = in_process(Runtime::Current);
+        let (start, started) = watch::channel(());
+        MERGED
+            .serve_with(&server, started, async |mut started, _, step| {
+                let channels = stream::select_all((0..4).map(|_| {
+                    let (sender, mut receiver) = mpsc::unbounded_channel();
+                    (0..600).for_each(|item| sender.send(item).unwrap());
+                    stream::poll_fn(move |cx| receiver.poll_recv(cx))
+                }));
+                let items = channels.filter(move |item| std::future::ready(item % step == 0));
+                Ok(async move { started.changed().map(|_| items).await }.flatten_stream())
+            })
+            .unwrap();
+        let items = MERGED.subscribe(&client, server.address(), &step).await.unwrap();
+        start.send(()).unwrap();
+        for _ in 0..rounds_before_shutdown {
+            yield_now().await;
+        }
+        server.shutdown(30 * SECOND).await;
+        let received = items.filter_map(async |item| item.ok()).count().await;
+        assert_eq!(received, 2400 / step, "step {step}, {rounds_before_shutdown} rounds");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_soon_ends_a_slow_stream_of_pages_that_flow_control_holds_back() {
+    const PAGES: Feed<(), ByteBuf> = Feed::new("pages").read_ahead(1024);
+    let simulation = Simulation::new(1, Link::new().delay(MS(1)));
+    let config = Config::builder("test").build().unwrap();
+    let [client, server] =
+        ["client", "server"].map(|host| simulation.start(config.clone(), host).unwrap());
+    let page = |()| {
+        advance(MS(50)).now_or_never();
+        stream::repeat(ByteBuf::from([0; 1000])).take(10)
+    };
+    PAGES
+        .serve(&server, move |_, ()| async move { Ok(stream::repeat(()).flat_map(page)) })
         .unwrap();
-    let items = MERGED.subscribe(&client, server.address(), &()).await.unwrap();
-    start.send(()).unwrap();
+    let items = PAGES.subscribe(&client, server.address(), &()).await.unwrap();
+    tokio::spawn(items.count());
+    let begun = Instant::now();
     server.shutdown(30 * SECOND).await;
-    assert_eq!(items.filter_map(async |item| item.ok()).count().await, 1000);
+    assert!(begun.elapsed() < MS(600), "{:?}", begun.elapsed());
 }
 
 /// A server with 900 ready items shuts down, and is then `busy_for` some time. Returns how many items reach a subscriber that takes

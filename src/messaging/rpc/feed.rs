@@ -9,5 +9,6 @@ pub(crate) mod outlet;
 pub(crate) mod pushed;
 pub(crate) mod server;
 mod slow_polls;
+mod source;
 
 pub(crate) use crate::wire::items::FEED_STREAM as STREAM;

@@ -7,22 +7,21 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_core::Stream;
+use futures_util::StreamExt;
 use futures_util::future::Either;
-use futures_util::stream;
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::task::{coop, yield_now};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 
 use super::batch::Batch;
 use super::demand::Demand;
-use super::slow_polls::SlowPolls;
+use super::source::{LastItems, Source};
 use crate::error::CallError;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::node_state::{Load, NodeState, OpenSubscription, SMALL_BATCH_BYTES};
 use crate::payload::cbor::Arrays;
 use crate::peer::pipeline::intercept::Failure;
-use crate::util::preemption::ThreadUsage;
 use crate::util::tasks::{BoxFuture, TURN, after_ready_tasks};
 use crate::wire::frame::PIECE;
 use crate::wire::items::{Frame, HEADER, Kind};
@@ -69,15 +68,22 @@ pub(crate) struct Out {
 /// The shutdown has ended a subscription before its stream did.
 struct Interrupted;
 
-/// How much longer a shutdown waits for a subscriber. Time that the server spends on its other subscriptions does not count.
-struct Patience(Duration);
+/// Limits a shutdown's waits for one subscription to [`GRACE`] in all. Between them the server may serve other subscriptions,
+/// and that time does not count.
+#[derive(Default)]
+struct Waits {
+    total: Duration,
+    /// The time for which the subscription's own stream has computed. It counts too, or a slow stream would never be ended.
+    computing_time: Duration,
+}
 
-impl Patience {
-    async fn wait_for(&mut self, permit: impl Future<Output = ()>) -> Result<(), Interrupted> {
+impl Waits {
+    async fn limit<T>(&mut self, wait: impl Future<Output = T>) -> Result<T, Interrupted> {
         let begun = Instant::now();
-        timeout(self.0, permit).await.map_err(|_| Interrupted)?;
-        self.0 = self.0.saturating_sub(begun.elapsed());
-        Ok(())
+        let deadline = (begun + GRACE).checked_sub(self.total + self.computing_time);
+        let output = timeout_at(deadline.unwrap_or(begun), wait).await.map_err(|_| Interrupted)?;
+        self.total += begun.elapsed();
+        Ok(output)
     }
 }
 
@@ -130,7 +136,7 @@ impl Out {
                 () = &mut stop => return Err(Interrupted),
             };
             match items {
-                Ok(items) => self.forward(pin!(items), split, stop).await?,
+                Ok(items) => self.forward(Source::new(pin!(items)), split, stop).await?,
                 Err(error) => {
                     self.outcome = Err(Failure::APPLICATION);
                     if let Some(mut batch) = Batch::new(&self.writer, 0).await {
@@ -149,7 +155,7 @@ impl Out {
 
     async fn forward<S: Stream, T: Serialize, E: Serialize>(
         &mut self,
-        mut items: Pin<&mut S>,
+        mut items: Source<'_, S>,
         split: impl Fn(S::Item) -> Result<T, E> + Copy,
         mut stop: Pin<&mut impl Future<Output = ()>>,
     ) -> Result<(), Interrupted> {
@@ -162,7 +168,7 @@ impl Out {
                 self.flow_permits().await;
                 self.take_turn().await;
                 self.memory_permits().await;
-                self.next_item(items.as_mut()).await
+                self.next_item(Pin::new(&mut items)).await
             };
             // Sending is outside of this, so that no item is dropped.
             let next = tokio::select! {
@@ -170,7 +176,7 @@ impl Out {
                 () = &mut stop => break,
                 next = next => next,
             };
-            if !self.send_batch(next, items.as_mut(), split, u64::MAX).await {
+            if !self.send_batch(next, Pin::new(&mut items), split, u64::MAX).await {
                 return Ok(());
             }
         }
@@ -180,56 +186,38 @@ impl Out {
     /// During a shutdown, sends the items that the stream has ready.
     async fn forward_ready_items<S: Stream, T: Serialize, E: Serialize>(
         &mut self,
-        mut items: Pin<&mut S>,
+        items: Source<'_, S>,
         split: impl Fn(S::Item) -> Result<T, E> + Copy,
     ) -> Result<(), Interrupted> {
-        let deadline = Instant::now() + GRACE;
         let limit = self.used + GRACE_BYTES;
-        // A stream that yields between its items, or computes them, never runs out. So after the deadline either is final.
-        let mut is_over = false;
-        let mut slow_polls = SlowPolls::default();
-        let node = Arc::clone(&self.node);
-        let mut items = pin!(stream::poll_fn(move |cx| {
-            if is_over {
-                return Poll::Pending;
-            }
-            // A stream without slow polls is spared this cost.
-            let usage = if slow_polls.is_empty() { None } else { ThreadUsage::now() };
-            let asked = Instant::now();
-            let next = items.as_mut().poll_next(cx);
-            let now = Instant::now();
-            let cpu_time = || usage?.cpu_time_if_preempted();
-            node.subscriptions.add_computing_time(slow_polls.on_poll(now - asked, cpu_time));
-            let has_paused = next.is_pending() && coop::has_budget_remaining();
-            let is_computing = slow_polls.is_computing(node.subscriptions.computing_time());
-            is_over = now >= deadline && (has_paused || is_computing);
-            next
-        }));
-        let mut patience = Patience(GRACE);
+        let mut items = LastItems::new(items, Arc::clone(&self.node), Instant::now() + GRACE);
+        let mut waits = Waits::default();
         loop {
             if self.used >= limit {
                 return Err(Interrupted);
             }
+            waits.computing_time = items.computing_time();
             if self.credit.is_some() {
                 // Only its credit shows a slow subscriber. The stream that it shares is merely busy.
-                patience.wait_for(self.credited()).await?;
+                waits.limit(self.credited()).await?;
                 self.flow_permits().await;
             } else {
-                patience.wait_for(self.flow_permits()).await?;
+                waits.limit(self.flow_permits()).await?;
             }
             self.take_turn().await;
-            patience.wait_for(self.memory_permits()).await?;
-            let ready = poll_fn(|cx| match items.as_mut().poll_next(cx) {
-                // Without a budget, even a full channel is pending.
-                Poll::Pending if coop::has_budget_remaining() => Poll::Ready(Err(Interrupted)),
-                Poll::Pending => {
-                    cx.waker().wake_by_ref();
-                    Poll::Pending
+            waits.limit(self.memory_permits()).await?;
+            let next = loop {
+                match poll_once(Pin::new(&mut items)).await {
+                    Poll::Ready(next) => break next,
+                    // Without a budget, even a full channel is pending.
+                    Poll::Pending if !coop::has_budget_remaining() => after_ready_tasks().await,
+                    Poll::Pending if items.may_hide_items() => {
+                        break waits.limit(items.next()).await?;
+                    }
+                    Poll::Pending => return Err(Interrupted),
                 }
-                Poll::Ready(next) => Poll::Ready(Ok(next)),
-            });
-            let next = ready.await?;
-            if !self.send_batch(next, items.as_mut(), split, limit).await {
+            };
+            if !self.send_batch(next, Pin::new(&mut items), split, limit).await {
                 return Ok(());
             }
         }
@@ -389,7 +377,7 @@ impl Out {
 
 fn poll_once<S: Stream>(mut items: Pin<&mut S>) -> impl Future<Output = Poll<Option<S::Item>>> {
     poll_fn(move |cx| {
-        // Without a budget, tokio defers the wakers of a stream's channels. Until they are woken, merged channels look empty.
+        // A poll without a budget would only defer the stream's wakers, for which a shutdown then has to wait.
         let has_budget = coop::has_budget_remaining();
         Poll::Ready(if has_budget { items.as_mut().poll_next(cx) } else { Poll::Pending })
     })

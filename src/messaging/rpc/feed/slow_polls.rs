@@ -49,13 +49,14 @@ impl SlowPolls {
     /// Whether the stream computes its items. `of_node` is the time that counts against all of the node's streams. They share
     /// the allowance for [`NOISE`], so that a shutdown does not grant it once for each.
     ///
-    /// Slow polls with quick ones in between never suffice: programs rely on the end of a stream that makes its items in pages.
+    /// Slow polls with quick ones in between never suffice: programs rely on receiving all items of a stream that makes them
+    /// in pages.
     pub(super) fn is_computing(&self, of_node: Duration) -> bool {
         self.in_a_row > 1 && !self.excess().is_zero() && of_node > NOISE
     }
 
     /// The work beyond a [`TURN`] and the longest poll, which may have lost a time slice without being known as preempted.
-    fn excess(&self) -> Duration {
+    pub(super) fn excess(&self) -> Duration {
         (self.work - self.longest).saturating_sub(TURN)
     }
 }
