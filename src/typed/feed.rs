@@ -58,6 +58,7 @@ use crate::wire::bidi::Tier;
 /// streams have worked for less than about 25 ms together. On Linux, time for which a thread is preempted is not work. A stream that
 /// computes many items at once, such as a page of rows, usually counts as ready. If it is endless and its subscriber keeps up, it
 /// goes on until it has sent 1 MiB or the shutdown's deadline passes.
+/// A stream that has just skipped many items of a channel may look empty too early, so the server waits the 250 ms for it too.
 ///
 /// On a slow link, delivering the yielded items takes as long as a few hundred KiB for each busy subscription do. A last item of over
 /// 192 KiB is lost if the subscriber has no room for it within 1 s, because it has set `stream_window` or is short of memory.
