@@ -28,17 +28,18 @@ conda_tool() {
     PATH="$root/bin:$PATH"
 }
 
-# without_c TRIPLE: prints Cargo settings that replace the build scripts which compile C. `cargo check` links nothing.
+# without_c: prints Cargo settings that replace the build scripts which compile C. `cargo check` links nothing.
 without_c() {
-    local version
+    local host version
+    host=$(rustc --print host-tuple)
     version=$(sed -n '/^name = "aws-lc-sys"/{n;s/^version = "\(.*\)"/\1/p}' Cargo.lock)
-    printf '[target.%s.aws_lc_%s]\nrustc-cfg = ["universal", "aws_lc_has_native_private_seed"]\ninclude = "none"\n' "$1" "${version//./_}"
-    printf '[target.%s.zstd]\nrustc-cfg = []\n' "$1"
+    printf '[target.%s.aws_lc_%s]\nrustc-cfg = ["universal", "aws_lc_has_native_private_seed"]\ninclude = "none"\n' "$host" "${version//./_}"
+    printf '[target.%s.zstd]\nrustc-cfg = []\n' "$host"
 }
 
 # unlinked COMMAND...: runs a command of cargo that links nothing, such as `check`, and so needs no C code compiled.
 unlinked() {
     mkdir -p "$CARGO_TARGET_DIR"
-    without_c "$(rustc --print host-tuple)" >"$CARGO_TARGET_DIR/without-c.toml"
+    without_c >"$CARGO_TARGET_DIR/without-c.toml"
     cargo "$1" --config "$CARGO_TARGET_DIR/without-c.toml" "${@:2}"
 }

@@ -66,8 +66,7 @@
 //! | `opentelemetry` | the span of a call is a child of the caller's, across nodes |
 //! | `qlog` | `ConfigBuilder::qlog`: a qlog file for each connection |
 //! | `foca`, `chitchat` | `foca`, `chitchat`: adapters for these gossip engines |
-//! | `openraft` | `openraft`: a network for Raft, in which heartbeats never wait behind a snapshot |
-//! | `openraft-0_10` | `openraft_0_10`: the same adapter for openraft 0.10 |
+//! | `openraft-0_10` | `openraft_0_10`: a network for Raft, in which heartbeats never wait behind a snapshot |
 //! | `tonic` | `tonic`: generated gRPC clients and servers on the node's connections |
 //! | `tower` | `Method::client` and `Method::serve_service`: methods as tower services |
 //! | `prost` | `protobuf`: Protobuf messages in every declaration |
@@ -108,8 +107,6 @@ pub use adapters::chitchat;
 pub use adapters::foca;
 #[cfg(feature = "metrics")]
 pub use adapters::metrics;
-#[cfg(feature = "openraft")]
-pub use adapters::openraft;
 #[cfg(feature = "openraft-0_10")]
 pub use adapters::openraft_0_10;
 #[cfg(feature = "tonic")]

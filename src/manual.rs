@@ -98,7 +98,7 @@ mod pages {
     #[doc = include_str!("../docs/observability.md")]
     struct Observability;
 
-    #[cfg(feature = "openraft")]
+    #[cfg(feature = "openraft-0_10")]
     #[doc = include_str!("../docs/openraft.md")]
     struct Openraft;
 

@@ -21,7 +21,5 @@ jobs:
       - run: rustup toolchain install stable --profile minimal --no-self-update
       - run: .ci/newest-dependencies --all
       - run: .ci/dependent
-      - run: .ci/oldest-dependencies
-        if: ${{ !cancelled() }}
       - run: .ci/new-majors
         if: ${{ !cancelled() }}

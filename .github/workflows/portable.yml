@@ -24,6 +24,7 @@ jobs:
       - run: git config --global core.autocrlf false
       - uses: actions/checkout@v4
       - run: rustup toolchain install stable --profile minimal --no-self-update
+      - run: cargo +stable check --locked -p cluster-quic --features cli,simulation
       - run: cargo +stable test --locked --no-fail-fast --features full --lib --test conformance --test nodes --test simulation --test wire
 
   lint:

@@ -1,7 +1,7 @@
 //! A replicated key-value store: openraft over this library.
 //!
 //! ```text
-//! cargo run --release --features openraft --example raft_kv
+//! cargo run --release --features openraft-0_10 --example raft_kv
 //! ```
 //!
 //! Three processes hold the store, and clients write to it all the time. Then the leader is killed. At last a new

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use cluster_quic::openraft::{RaftTransport, serve};
+use cluster_quic::openraft_0_10::{RaftTransport, serve};
 use cluster_quic::{ClusterTransport, Identity};
-use openraft::{BasicNode, Config, Raft, SnapshotPolicy};
+use openraft::async_runtime::WatchReceiver;
+use openraft::{BasicNode, Config, SnapshotPolicy};
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
-use crate::store::{Log, State, TypeConfig, Write};
+use crate::store::{Log, Raft, SnapshotData, State, Write};
 
 /// The leader, as a node sees it.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -21,7 +22,7 @@ pub(crate) struct Leader {
 }
 
 /// Starts a node. The lines up to `serve` are all that an application needs to run Raft over this library.
-async fn start(id: u64, identity: &Identity) -> Result<(ClusterTransport, Raft<TypeConfig>)> {
+async fn start(id: u64, identity: &Identity) -> Result<(ClusterTransport, Raft)> {
     let config = Config {
         heartbeat_interval: 100,
         election_timeout_min: 500,
@@ -34,7 +35,7 @@ async fn start(id: u64, identity: &Identity) -> Result<(ClusterTransport, Raft<T
     let (log, state) = (Log::default(), State::default());
     let network = RaftTransport::new(&node);
     let raft = Raft::new(id, Arc::new(config.validate()?), network, log, state.clone()).await?;
-    serve(&node, &raft)?;
+    serve(&node, &raft, || async { Ok(SnapshotData::default()) })?;
 
     node.on_call("kv/read", move |_from, prefix: String| {
         let found = state.read(&prefix);
@@ -57,7 +58,7 @@ pub(crate) async fn run(id: u64, certificates: &str) -> Result<()> {
     })?;
     let own = raft.clone();
     node.on_call("leader", move |_from, ()| {
-        let now = own.metrics().borrow().clone();
+        let now = own.metrics().borrow_watched().clone();
         let leader = Leader { node: now.current_leader.unwrap_or(0), term: now.current_term };
         async move { leader }
     })?;
@@ -76,13 +77,8 @@ pub(crate) async fn run(id: u64, certificates: &str) -> Result<()> {
 }
 
 /// Adds a node to the cluster. The leader drops all log entries before, so the new node has to get a snapshot.
-async fn add(
-    raft: Raft<TypeConfig>,
-    new: u64,
-    address: String,
-    members: BTreeSet<u64>,
-) -> Result<()> {
-    let applied = raft.metrics().borrow().last_applied.ok_or("nothing was written")?;
+async fn add(raft: Raft, new: u64, address: String, members: BTreeSet<u64>) -> Result<()> {
+    let applied = raft.metrics().borrow_watched().last_applied.ok_or("nothing was written")?;
     raft.trigger().snapshot().await?;
     raft.wait(None).metrics(|now| now.snapshot >= Some(applied), "a snapshot").await?;
     raft.trigger().purge_log(applied.index).await?;

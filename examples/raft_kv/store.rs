@@ -1,20 +1,21 @@
 //! A log store and a state machine, which every application of openraft has. These two keep everything in memory.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
-use std::io::Cursor;
+use std::fmt;
+use std::io::{Cursor, Result};
 use std::ops::RangeBounds;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use openraft::storage::{LogFlushed, LogState, RaftLogStorage, RaftStateMachine, Snapshot};
-use openraft::{
-    BasicNode, Entry, EntryPayload, LogId, RaftLogReader, RaftSnapshotBuilder, SnapshotMeta,
-    StorageError, StoredMembership, Vote,
+use futures_util::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine};
+use openraft::type_config::alias::{
+    EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf,
 };
+use openraft::{EntryPayload, LogState, RaftLogReader, RaftSnapshotBuilder, StoredMembership};
 use serde::{Deserialize, Serialize};
 
 openraft::declare_raft_types!(
-    /// The store's types. Nodes have numbers, and a [`BasicNode`] holds a node's address.
+    /// The store's types. Nodes have numbers, and a `BasicNode` holds a node's address.
     pub(crate) TypeConfig: D = Write, R = ()
 );
 
@@ -26,7 +27,19 @@ pub(crate) struct Write {
     pub(crate) value: String,
 }
 
-type Result<T> = std::result::Result<T, StorageError<u64>>;
+impl fmt::Display for Write {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "write to {}", self.key)
+    }
+}
+
+pub(crate) type Raft = openraft::Raft<TypeConfig, State>;
+pub(crate) type Entry = EntryOf<TypeConfig>;
+pub(crate) type LogId = LogIdOf<TypeConfig>;
+pub(crate) type Vote = VoteOf<TypeConfig>;
+pub(crate) type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;
+pub(crate) type SnapshotData = Cursor<Vec<u8>>;
+pub(crate) type SnapshotMeta = SnapshotMetaOf<TypeConfig>;
 
 /// The log and the vote. Clones share them.
 #[derive(Clone, Default)]
@@ -34,9 +47,9 @@ pub(crate) struct Log(Arc<Mutex<LogData>>);
 
 #[derive(Default)]
 struct LogData {
-    vote: Option<Vote<u64>>,
-    purged: Option<LogId<u64>>,
-    entries: BTreeMap<u64, Entry<TypeConfig>>,
+    vote: Option<Vote>,
+    purged: Option<LogId>,
+    entries: BTreeMap<u64, Entry>,
 }
 
 impl Log {
@@ -46,11 +59,12 @@ impl Log {
 }
 
 impl RaftLogReader<TypeConfig> for Log {
-    async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + Send>(
-        &mut self,
-        range: R,
-    ) -> Result<Vec<Entry<TypeConfig>>> {
+    async fn try_get_log_entries<R: RangeBounds<u64>>(&mut self, range: R) -> Result<Vec<Entry>> {
         Ok(self.data().entries.range(range).map(|(_, entry)| entry.clone()).collect())
+    }
+
+    async fn read_vote(&mut self) -> Result<Option<Vote>> {
+        Ok(self.data().vote)
     }
 }
 
@@ -67,31 +81,26 @@ impl RaftLogStorage<TypeConfig> for Log {
         Ok(LogState { last_purged_log_id: data.purged, last_log_id: last.or(data.purged) })
     }
 
-    async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<()> {
+    async fn save_vote(&mut self, vote: &Vote) -> Result<()> {
         self.data().vote = Some(*vote);
         Ok(())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote<u64>>> {
-        Ok(self.data().vote)
-    }
-
-    async fn append<I>(&mut self, entries: I, done: LogFlushed<TypeConfig>) -> Result<()>
+    async fn append<I>(&mut self, entries: I, done: IOFlushed<TypeConfig>) -> Result<()>
     where
-        I: IntoIterator<Item = Entry<TypeConfig>> + Send,
-        I::IntoIter: Send,
+        I: IntoIterator<Item = Entry>,
     {
         self.data().entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
-        done.log_io_completed(Ok(()));
+        done.io_completed(Ok(()));
         Ok(())
     }
 
-    async fn truncate(&mut self, from: LogId<u64>) -> Result<()> {
-        self.data().entries.split_off(&from.index);
+    async fn truncate_after(&mut self, last: Option<LogId>) -> Result<()> {
+        self.data().entries.split_off(&last.map_or(0, |last| last.index + 1));
         Ok(())
     }
 
-    async fn purge(&mut self, upto: LogId<u64>) -> Result<()> {
+    async fn purge(&mut self, upto: LogId) -> Result<()> {
         let mut data = self.data();
         data.purged = Some(upto);
         data.entries = data.entries.split_off(&(upto.index + 1));
@@ -105,10 +114,10 @@ pub(crate) struct State(Arc<Mutex<StateData>>);
 
 #[derive(Default)]
 struct StateData {
-    applied: Option<LogId<u64>>,
-    membership: StoredMembership<u64, BasicNode>,
+    applied: Option<LogId>,
+    membership: StoredMembershipOf<TypeConfig>,
     values: BTreeMap<String, Arc<str>>,
-    snapshot: Option<Snapshot<TypeConfig>>,
+    snapshot: Option<Snapshot>,
 }
 
 impl State {
@@ -126,23 +135,20 @@ impl State {
 }
 
 impl RaftStateMachine<TypeConfig> for State {
+    type SnapshotData = SnapshotData;
     type SnapshotBuilder = Self;
 
-    async fn applied_state(
-        &mut self,
-    ) -> Result<(Option<LogId<u64>>, StoredMembership<u64, BasicNode>)> {
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembershipOf<TypeConfig>)> {
         let data = self.data();
         Ok((data.applied, data.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<()>>
+    async fn apply<S>(&mut self, mut entries: S) -> Result<()>
     where
-        I: IntoIterator<Item = Entry<TypeConfig>> + Send,
-        I::IntoIter: Send,
+        S: Stream<Item = Result<EntryResponder<TypeConfig>>> + Unpin,
     {
-        let mut data = self.data();
-        let mut answers = Vec::new();
-        for entry in entries {
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let mut data = self.data();
             data.applied = Some(entry.log_id);
             match entry.payload {
                 EntryPayload::Blank => {}
@@ -153,27 +159,25 @@ impl RaftStateMachine<TypeConfig> for State {
                     data.membership = StoredMembership::new(Some(entry.log_id), members);
                 }
             }
-            answers.push(());
+            if let Some(responder) = responder {
+                responder.send(());
+            }
         }
-        Ok(answers)
+        Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Self {
         self.clone()
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<TypeConfig>>> {
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>> {
         Ok(self.data().snapshot.clone())
-    }
-
-    async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>> {
-        Ok(Box::default())
     }
 
     async fn install_snapshot(
         &mut self,
-        meta: &SnapshotMeta<u64, BasicNode>,
-        snapshot: Box<Cursor<Vec<u8>>>,
+        meta: &SnapshotMeta,
+        snapshot: SnapshotData,
     ) -> Result<()> {
         let text = String::from_utf8_lossy(snapshot.get_ref());
         let lines = text.lines().filter_map(|line| line.split_once(' '));
@@ -188,8 +192,10 @@ impl RaftStateMachine<TypeConfig> for State {
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for State {
+    type SnapshotData = SnapshotData;
+
     /// A snapshot is text with a line for each key.
-    async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>> {
+    async fn build_snapshot(&mut self) -> Result<Snapshot> {
         // Copies no value, so writes go on soon.
         let (applied, membership, values) = {
             let data = self.data();
@@ -199,12 +205,8 @@ impl RaftSnapshotBuilder<TypeConfig> for State {
         for (key, value) in &values {
             text.extend([key, " ", value, "\n"]);
         }
-        let meta = SnapshotMeta {
-            last_log_id: applied,
-            last_membership: membership,
-            snapshot_id: format!("{applied:?}"),
-        };
-        let snapshot = Snapshot { meta, snapshot: Box::new(Cursor::new(text.into_bytes())) };
+        let meta = SnapshotMeta { last_log_id: applied, last_membership: membership };
+        let snapshot = Snapshot { meta, snapshot: Cursor::new(text.into_bytes()) };
         let kept = snapshot.clone();
         self.data().snapshot = Some(kept);
         Ok(snapshot)

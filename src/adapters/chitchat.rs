@@ -22,7 +22,7 @@
 //!     gossip_interval: Duration::from_millis(500),
 //!     seed_nodes: vec!["10.0.0.2:1".into()],
 //!     failure_detector_config: Default::default(),
-//!     marked_for_deletion_grace_period: Duration::from_secs(3600),
+//!     marked_for_deletion_grace_period: Duration::from_hours(1),
 //!     catchup_callback: None,
 //!     extra_liveness_predicate: None,
 //! };
@@ -85,7 +85,7 @@ use crate::wire::address::Address;
 const INBOX: usize = 64;
 
 /// For how long [`stay_joined`] looks for a dead node: as long as chitchat remembers one by default.
-const LOOK_FOR: Duration = Duration::from_secs(24 * 60 * 60);
+const LOOK_FOR: Duration = Duration::from_hours(24);
 
 /// A peer that has been away for so long has most likely departed. chitchat keeps sending to it for a day, and a dial without a
 /// response takes some 40 kB. So all those peers together get one message per interval.

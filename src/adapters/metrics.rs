@@ -1,5 +1,5 @@
 //! Publishes a node's statistics through the [`metrics`](https://docs.rs/metrics) facade, for Prometheus or any
-//! other exporter (feature `metrics`). The exporter may use version 0.24 or 0.25 of the facade.
+//! other exporter (feature `metrics`). The exporter must use version 0.25 of the facade: each version has a recorder of its own.
 //!
 //! A [`Reporter`] reads the statistics when you call it, for example on each scrape or every few seconds. The only extra work
 //! between reports is counting requests by their `method` label. That label is the name of a declaration that this node calls
@@ -30,7 +30,7 @@
 //!
 //! A plain client is forgotten as soon as it has left. What it has counted since the last report goes to the label `other`.
 
-mod facades;
+mod facade;
 mod samples;
 mod table;
 mod totals;
@@ -38,12 +38,14 @@ mod totals;
 use std::sync::Arc;
 use std::time::Duration;
 
+use metrics::Label;
+
 use crate::peer::pipeline::stats::Side;
 use crate::telemetry::stats::PeerState;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::util::sync::Mutex;
 use crate::util::tasks::on_thread;
-use facades::{Label, Value, describe, record};
+use facade::{Value, describe, record};
 use samples::Series;
 use totals::{Seen, Shown, Totals, Whose};
 
@@ -98,7 +100,7 @@ impl Options {
     /// Adds a label to all metrics. If several nodes run in one process, give each a different label.
     #[must_use]
     pub fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
-        self.labels.push((name.into(), value.into()));
+        self.labels.push(Label::new(name.into(), value.into()));
         self
     }
 }
@@ -187,10 +189,10 @@ impl Reporter {
     fn record(&self, shown: Shown) {
         let Shown { counters, gauges } = shown;
         for ((whose, series), value) in counters {
-            record(series.metric, &self.labels_of(&whose, &series), Value::Counter(value));
+            record(series.metric, self.labels_of(&whose, &series), Value::Counter(value));
         }
         for ((whose, series), value) in gauges {
-            record(series.metric, &self.labels_of(&whose, &series), Value::Gauge(value));
+            record(series.metric, self.labels_of(&whose, &series), Value::Gauge(value));
         }
     }
 
@@ -203,7 +205,7 @@ impl Reporter {
                     let mut labels = self.labels.clone();
                     labels.extend([label("method", &method), label("side", word)]);
                     labels.extend(metric.labels.word().zip(by).map(|(name, by)| label(name, by)));
-                    record(metric, &labels, value);
+                    record(metric, labels, value);
                 };
                 record(&table::METHOD_CALLS, None, Value::Counter(counts.calls));
                 for (reason, count) in counts.errors {
@@ -238,14 +240,15 @@ impl Reporter {
     }
 }
 
-fn label(name: &str, value: impl ToString) -> Label {
-    (name.into(), value.to_string())
+fn label(name: &'static str, value: impl ToString) -> Label {
+    Label::new(name, value.to_string())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use table::{Kind, Labels, Unit};
+    use metrics::Unit;
+    use table::{Kind, Labels};
 
     /// The documentation's row for a metric.
     fn row(metric: &table::Metric) -> String {

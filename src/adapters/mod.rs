@@ -1,7 +1,7 @@
 //! Connects other libraries to a node. Each adapter is behind its feature.
 //!
 //! * `foca` and `chitchat` are membership protocols.
-//! * `openraft` and `openraft_0_10` are networks for Raft, which share `raft`.
+//! * `openraft_0_10` is a network for Raft.
 //! * `tonic` carries gRPC, `atomr` that actor system, and `metrics` publishes statistics.
 //! * `inbox` sets the inbox for raw gossip, and needs no feature.
 
@@ -14,11 +14,7 @@ pub mod foca;
 mod inbox;
 #[cfg(feature = "metrics")]
 pub mod metrics;
-#[cfg(feature = "openraft")]
-pub mod openraft;
 #[cfg(feature = "openraft-0_10")]
 pub mod openraft_0_10;
-#[cfg(any(feature = "openraft", feature = "openraft-0_10"))]
-pub(crate) mod raft;
 #[cfg(feature = "tonic")]
 pub mod tonic;

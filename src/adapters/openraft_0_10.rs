@@ -1,11 +1,14 @@
-//! An adapter for openraft 0.10 (feature `openraft-0_10`): the network that sends Raft's messages, and the handlers that receive
-//! them.
+//! An adapter for [`openraft`] 0.10 (feature `openraft-0_10`): the network that sends Raft's messages, and the handlers that
+//! receive them.
 //!
 //! Heartbeats, votes, entries and leader transfers are [calls](crate::Peer::call), and a snapshot is a
-//! [byte stream](crate::Peer::open_stream). A heartbeat waits neither for entries nor for a snapshot.
+//! [byte stream](crate::Peer::open_stream). A heartbeat waits neither for entries nor for a snapshot, so followers do not replace a
+//! healthy leader.
+//!
+//! You provide the log store and the state machine. Pass a [`RaftTransport`] to `Raft::new`, and call [`serve`] to handle the
+//! requests of the other nodes:
 //!
 //! ```
-//! # use openraft_0_10 as openraft;
 //! # use std::{error::Error, io::Cursor, sync::Arc};
 //! # use openraft::storage::{RaftLogStorage, RaftStateMachine};
 //! # openraft::declare_raft_types!(pub TypeConfig: D = String, R = ());
@@ -25,6 +28,44 @@
 //! }
 //! ```
 //!
+//! `examples/raft_kv` is a replicated key-value store, and `docs/openraft.md` has the settings and limits.
+//!
+//! # Addresses
+//!
+//! A `BasicNode` must hold `host:port` or a full [`Address`](crate::Address). If you use another node type, or store something
+//! other than the address in the `BasicNode`, provide the addresses with [`RaftTransport::with_addresses`].
+//!
+//! # Forwarding to the leader
+//!
+//! Only the leader can write. The other nodes can forward their writes to it over the same connections:
+//!
+//! ```
+//! # use std::error::Error;
+//! # use cluster_quic::{ClusterTransport, Peer};
+//! # use openraft::{Raft, storage::RaftStateMachine};
+//! # openraft::declare_raft_types!(pub TypeConfig: D = String, R = ());
+//! async fn write(
+//!     node: &ClusterTransport,
+//!     raft: &Raft<TypeConfig, impl RaftStateMachine<TypeConfig>>,
+//!     order: String,
+//! ) -> Result<(), Box<dyn Error + Send + Sync>> {
+//!     let Err(error) = raft.client_write(order.clone()).await else { return Ok(()) };
+//!     let leader = error.forward_to_leader().and_then(|to| to.leader_node.as_ref());
+//!     let leader = node.peer_at(&leader.ok_or("no leader")?.addr)?;
+//!     Ok(leader.call("orders/write", &order).await?)
+//! }
+//!
+//! # fn example(node: &ClusterTransport, raft: &Raft<TypeConfig, impl RaftStateMachine<TypeConfig>>) -> Result<(), Box<dyn Error>> {
+//! // On each node:
+//! let own = raft.clone();
+//! node.on_fallible_call("orders/write", move |_from: Peer, order: String| {
+//!     let raft = own.clone();
+//!     async move { raft.client_write(order).await.map(drop) }
+//! })?;
+//! # Ok(())
+//! # }
+//! ```
+//!
 //! # Time limits
 //!
 //! * A heartbeat, a vote and a leader transfer time out after the limit that openraft passes with the request
@@ -32,24 +73,24 @@
 //! * A call that carries log entries may take up to 60 s. Heartbeats continue meanwhile, and the entries are not sent twice.
 //! * A snapshot has no time limit, so `install_snapshot_timeout` has no effect. If the connection ends, openraft restarts the
 //!   transfer.
-//!
-//! `docs/openraft.md` has more settings and limits.
 
 use std::fmt;
 
-use crate::adapters::raft::{PROTOCOL_0_9, name};
-
-pub(crate) mod client;
+mod client;
+mod refused;
 mod rejection;
-pub(crate) mod server;
+mod server;
+mod snapshot;
 
 pub use client::{RaftPeer, RaftTransport};
 pub use server::{serve, serve_group, stop_serving};
 
-/// The prefix of all names. The encoding is positional, so versions with different messages must not share a name.
+/// The prefix of all names. Versions of openraft with different messages must not share a name.
 const PROTOCOL: &str = "raft-0.10";
 
 /// The names of a Raft node's calls, and of its byte stream.
+///
+/// They contain the node's id: if another node has taken over its address, that one must not vote for it.
 struct Names {
     append: String,
     vote: String,
@@ -59,15 +100,18 @@ struct Names {
 }
 
 impl Names {
+    /// `group` is empty if there is only one.
     fn new(group: &str, id: &impl fmt::Display) -> Self {
-        let [append, vote, pre_vote, transfer, snapshot] =
-            ["append", "vote", "pre-vote", "transfer", "snapshot"]
-                .map(|rpc| name(PROTOCOL, group, id, rpc));
-        Self { append, vote, pre_vote, transfer, snapshot }
-    }
-
-    /// The calls that a peer with openraft 0.9 makes.
-    fn of_0_9(group: &str, id: &impl fmt::Display) -> [String; 2] {
-        ["append", "vote"].map(|rpc| name(PROTOCOL_0_9, group, id, rpc))
+        let name = |rpc| match group {
+            "" => format!("{PROTOCOL}/{id}/{rpc}"),
+            group => format!("{PROTOCOL}/{group}/{id}/{rpc}"),
+        };
+        Self {
+            append: name("append"),
+            vote: name("vote"),
+            pre_vote: name("pre-vote"),
+            transfer: name("transfer"),
+            snapshot: name("snapshot"),
+        }
     }
 }

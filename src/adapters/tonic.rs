@@ -67,7 +67,7 @@ use crate::wire::address::Address;
 use crate::wire::items::Frame;
 
 /// The time limit of an RPC without one, because every call needs a deadline.
-const UNLIMITED: Duration = Duration::from_secs(20 * 365 * 86_400);
+const UNLIMITED: Duration = Duration::from_hours(20 * 365 * 24);
 
 /// The code that gRPC specifies for a failure of the transport.
 fn code_for(error: &CallError) -> Code {

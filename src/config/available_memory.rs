@@ -24,7 +24,7 @@ pub(super) fn available_bytes() -> Option<u64> {
 
 #[cfg(not(target_os = "linux"))]
 fn of_system() -> Option<u64> {
-    let mut system = sysinfo::System::new();
+    let mut system = sysinfo::System::new().ok()?;
     system.refresh_memory();
     Some(system.total_memory())
 }
@@ -32,9 +32,7 @@ fn of_system() -> Option<u64> {
 #[cfg(target_os = "linux")]
 fn of_system() -> Option<u64> {
     // The name of an unrelated mount need not be UTF-8.
-    let read = |path: &std::path::Path| {
-        std::fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
-    };
+    let read = |path: &std::path::Path| std::fs::read(path).ok().map(String::from_utf8_lossy_owned);
     linux::limit(read, || nix::sys::sysinfo::sysinfo().ok().map(|info| info.ram_total()))
 }
 

@@ -23,7 +23,7 @@ pub enum Runtime {
     /// transport's thread also keeps the deadlines of calls, and sheds those that your runtime cannot start in time. Each request
     /// crosses threads twice, which adds latency. The node ends when your runtime shuts down.
     ///
-    /// Gossip topics and the calls of the openraft adapters are the exceptions. Their handlers and the interceptor for their
+    /// Gossip topics and the calls of the openraft adapter are the exceptions. Their handlers and the interceptor for their
     /// messages run on the transport's thread, and must not block.
     Isolated,
 }

@@ -193,7 +193,7 @@ impl Config {
             call_batches: true,
             last_extension: u16::MAX,
             socket_buffer: 4 * 1024 * 1024,
-            expiry_warning: Duration::from_secs(7 * 86_400),
+            expiry_warning: Duration::from_hours(7 * 24),
             on_expiry: OnExpiry::GoOn,
             wall_clock: WallClock::default(),
             policy: Policy::default(),
@@ -236,7 +236,7 @@ impl Config {
         if let Runtime::Dedicated { threads } = self.runtime {
             range("runtime threads", threads as u64, 1, 1024)?;
         }
-        let day = Duration::from_secs(86_400);
+        let day = Duration::from_hours(24);
         let ms = Duration::from_millis;
         range("ack_delay", self.ack_delay, Duration::ZERO, ms(100))?;
         range("retention", self.retention, ms(100), day)?;

@@ -242,7 +242,7 @@ fn size<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
 }
 
 fn duration_or_never(text: &str) -> Result<Option<Duration>, String> {
-    const YEAR: Duration = Duration::from_secs(365 * 86_400);
+    const YEAR: Duration = Duration::from_hours(365 * 24);
     if ["never", "none", "null"].iter().any(|word| text.eq_ignore_ascii_case(word)) {
         return Ok(None);
     }

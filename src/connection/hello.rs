@@ -1,5 +1,7 @@
 //! The hello: both nodes say on the control lane who they are, and check it, before they send anything else.
 
+use std::mem::DropGuard;
+
 use bytes::BytesMut;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -106,14 +108,14 @@ pub(crate) async fn dial<B: Backend, F: Future<Output = Result<(), AssociationEr
     let mut link = connect(node, backend, &peer.address, &route).await?;
     let (mut may_proceed, mut first_refusal) = (Some(may_proceed), None);
     loop {
-        let mut open = CloseOnDrop::new(&link);
+        let open = close_on_drop(&link);
         if let Some(may_proceed) = may_proceed.take() {
             may_proceed(link.clone()).await?;
         }
         let remote = link.info().remote;
         let refusal = match introduce(node, &link, peer, attempt).await {
             Ok(candidate) => {
-                open.keep();
+                DropGuard::dismiss(open);
                 return Ok(candidate);
             }
             Err(error) => error,
@@ -147,7 +149,7 @@ pub(crate) async fn connect<B: Backend>(
 
 /// Has the peer refuse a hello, because the refusal names its cluster.
 async fn learn_cluster(node: &NodeState, link: &impl BackendLink) -> Result<(), AssociationError> {
-    let _open = CloseOnDrop::new(link);
+    let _open = close_on_drop(link);
     let mut guess =
         Greeting { cluster: node.config.cluster.clone(), ..plain(node, Address::any()) };
     guess.address = Address::new(GUESSING_SYSTEM, node.address.host(), node.address.port())
@@ -230,7 +232,7 @@ pub(crate) async fn receive<I: Incoming>(
     let remote = incoming.remote();
     let link = timeout(limit, incoming.complete()).await;
     let link = link.map_err(|_| AssociationError::GreetingTimeout(limit))??;
-    let mut open = CloseOnDrop::new(&link);
+    let open = close_on_drop(&link);
     let receive = async {
         match accept_control(&link).await? {
             (Control::Hello(hello), reader) => Ok((hello, reader)),
@@ -260,7 +262,7 @@ pub(crate) async fn receive<I: Incoming>(
         Ok((hello, reader))
     };
     let (hello, reader) = result.await.inspect_err(|error| link.close(error))?;
-    open.keep();
+    DropGuard::dismiss(open);
     Ok(Candidate { link, remote, hello, reader, dialled: None })
 }
 
@@ -299,23 +301,7 @@ fn check(node: &NodeState, hello: &Greeting, to: &Address) -> Result<(), Associa
 
 /// Closes the link when its hello exchange is dropped. The peer must hear of it, because it may have put its own connection on
 /// hold until this dial is decided.
-pub(crate) struct CloseOnDrop<L: BackendLink>(Option<L>);
-
-impl<L: BackendLink> CloseOnDrop<L> {
-    pub(crate) fn new(link: &L) -> Self {
-        Self(Some(link.clone()))
-    }
-
-    fn keep(&mut self) {
-        self.0 = None;
-    }
-}
-
-impl<L: BackendLink> Drop for CloseOnDrop<L> {
-    fn drop(&mut self) {
-        if let Some(link) = &self.0 {
-            // Most often it is closed already, with a better reason.
-            link.close(&AssociationError::Superseded);
-        }
-    }
+pub(crate) fn close_on_drop<L: BackendLink>(link: &L) -> DropGuard<L, fn(L)> {
+    // Most often it is closed already, with a better reason.
+    DropGuard::new(link.clone(), |link| link.close(&AssociationError::Superseded))
 }

@@ -357,9 +357,9 @@ impl fmt::Debug for DevCertificate {
     }
 }
 
-const BACKDATED: Duration = Duration::from_secs(5 * 60);
-const NODE_VALIDITY: Duration = Duration::from_secs(30 * 24 * 60 * 60);
-const CA_VALIDITY: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+const BACKDATED: Duration = Duration::from_mins(5);
+const NODE_VALIDITY: Duration = Duration::from_hours(30 * 24);
+const CA_VALIDITY: Duration = Duration::from_hours(365 * 24);
 
 /// The parameters that the certificates of CAs and nodes have in common.
 fn params(

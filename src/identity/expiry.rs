@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::identity::Certificate;
 
-const DAILY: Duration = Duration::from_secs(86_400);
+const DAILY: Duration = Duration::from_hours(24);
 
 /// Remembers which certificate is in use, and when the last warning about it was given.
 #[derive(Debug, Default)]

@@ -29,7 +29,7 @@ const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x
 
 /// A certificate is valid for so long before and after it is issued, and is renewed after half of that. So the nodes' clocks may differ
 /// by two weeks.
-const VALIDITY: Duration = Duration::from_secs(30 * 86_400);
+const VALIDITY: Duration = Duration::from_hours(30 * 24);
 
 /// A rotation needs two. The limit keeps a wrong file from taking long.
 const MAX_SECRETS: usize = 16;

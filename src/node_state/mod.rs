@@ -356,7 +356,6 @@ fn incarnation_now() -> Incarnation {
     static LAST: AtomicU64 = AtomicU64::new(0);
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let now = since.map_or(0, |since| since.as_micros() as u64);
-    let later = |last: u64| Some(now.max(last + 1));
-    let last = LAST.fetch_update(Ordering::Relaxed, Ordering::Relaxed, later);
-    Incarnation(now.max(last.unwrap_or(0) + 1))
+    let later = |last: u64| now.max(last + 1);
+    Incarnation(later(LAST.update(Ordering::Relaxed, Ordering::Relaxed, later)))
 }

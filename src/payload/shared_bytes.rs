@@ -22,6 +22,7 @@
 
 use std::cell::RefCell;
 use std::fmt;
+use std::mem::DropGuard;
 
 use bytes::Bytes;
 use serde::de::{SeqAccess, Visitor};
@@ -34,19 +35,16 @@ thread_local! {
     static OWNER: RefCell<Option<Bytes>> = const { RefCell::new(None) };
 }
 
-/// Restores the earlier owner, also after a panic.
-struct Restore(Option<Bytes>);
-
-impl Drop for Restore {
-    fn drop(&mut self) {
-        let _lent = OWNER.try_with(|owner| owner.replace(self.0.take()));
-    }
-}
-
 /// Lets [`share`] find `owner` during `work`, if it is large.
 pub(crate) fn lend<T>(owner: &Bytes, work: impl FnOnce() -> T) -> T {
-    let lend = || OWNER.try_with(|lent| Restore(lent.replace(Some(owner.clone()))));
-    let _restore = (owner.len() > CHUNK).then(lend);
+    if owner.len() <= CHUNK {
+        return work();
+    }
+    let earlier = OWNER.try_with(|lent| lent.replace(Some(owner.clone()))).ok().flatten();
+    // Also after a panic.
+    let _restore = DropGuard::new(earlier, |earlier| {
+        let _lent = OWNER.try_with(|lent| lent.replace(earlier));
+    });
     work()
 }
 

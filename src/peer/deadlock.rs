@@ -138,7 +138,7 @@ impl Detector {
 
     async fn probe(self: Arc<Self>, id: u64) {
         let mut interval = MIN_INTERVAL;
-        for round in 0.. {
+        for round in 0..=u64::MAX {
             self.originate(id, round);
             sleep(interval).await;
             interval = MAX_INTERVAL.min(interval * 2);

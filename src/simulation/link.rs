@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::pipe::{Jitter, Pipe};
 
-const MAX_DELAY: Duration = Duration::from_secs(3600);
+const MAX_DELAY: Duration = Duration::from_hours(1);
 const MTU: u64 = 1500;
 
 /// What the network does to the packets from one node to another. Its MTU is 1500 bytes, and it keeps packets in order.

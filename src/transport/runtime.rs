@@ -1,5 +1,6 @@
 //! The runtime on which a node's tasks run.
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
@@ -51,18 +52,9 @@ pub(super) fn runtime(config: &Config) -> Result<(Handle, OwnRuntime), BindError
 
 /// Ends the node if the runtime of this task ends first, because no handler can run any more.
 pub(super) fn end_with_runtime(node: Arc<NodeState>) -> impl Future<Output = ()> {
-    struct CloseOnDrop(Arc<NodeState>);
-
-    impl Drop for CloseOnDrop {
-        fn drop(&mut self) {
-            self.0.close_now();
-        }
-    }
-
-    let node = CloseOnDrop(node);
+    let node = DropGuard::new(node, |node| node.close_now());
     async move {
-        let node = node;
-        node.0.ended.wait().await;
+        node.ended.wait().await;
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 use std::future::poll_fn;
+use std::mem::DropGuard;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
@@ -54,19 +55,9 @@ pub(crate) async fn on_thread<T: Send + 'static>(
 /// Runs the application's `work` soon, for a caller that may hold a lock of ours or of quinn. The work may take a lock of the
 /// application, whose holder may be waiting for ours.
 pub(crate) fn run_unlocked(runtime: &Handle, work: impl FnOnce() + Send + 'static) {
-    struct Unstarted<F: FnOnce() + Send + 'static>(Option<F>);
-
-    impl<F: FnOnce() + Send + 'static> Drop for Unstarted<F> {
-        /// A runtime that has shut down drops a new task in place.
-        fn drop(&mut self) {
-            if let Some(work) = self.0.take() {
-                let _ = start_thread("cluster-quic-release", work);
-            }
-        }
-    }
-
-    let mut unstarted = Unstarted(Some(work));
-    runtime.spawn(async move { unstarted.0.take().map(|work| work()) });
+    // A runtime that has shut down drops a new task in place.
+    let unstarted = DropGuard::new(work, |work| drop(start_thread("cluster-quic-release", work)));
+    runtime.spawn(async move { DropGuard::dismiss(unstarted)() });
 }
 
 /// Lets the tasks run that are ready now. tokio's `yield_now` may go on before them, in a runtime with several threads.
@@ -221,7 +212,7 @@ pub(crate) async fn catch_panic<F: Future>(start: impl FnOnce() -> F) -> Option<
 
 /// Returns the moment `time` from now, or one in 30 years if an `Instant` cannot hold it.
 pub(crate) fn after(time: Duration) -> Instant {
-    const FAR: Duration = Duration::from_secs(30 * 365 * 86_400);
+    const FAR: Duration = Duration::from_hours(30 * 365 * 24);
     let now = Instant::now();
     now.checked_add(time).unwrap_or(now + FAR)
 }

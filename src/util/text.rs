@@ -31,7 +31,7 @@ pub fn escape_truncated(text: &str, mut limit: usize) -> String {
 
 /// The beginning of `text`, with at most `max_bytes`.
 pub(crate) fn truncate(text: &str, max_bytes: usize) -> &str {
-    (0..=max_bytes.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
+    &text[..text.floor_char_boundary(max_bytes)]
 }
 
 /// Formats at most `max_bytes` of `value`. Also returns the length of the whole text.

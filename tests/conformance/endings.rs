@@ -274,7 +274,7 @@ async fn handlers_end(net: &impl Net, call: bool) {
         b.peer(&net.nobody()).unwrap().tell(tell(0)).unwrap();
     }
     let telling = tokio::spawn(async move {
-        for n in 0.. {
+        for n in 0..=u64::MAX {
             to_b.tell(tell(n)).unwrap();
             tokio::time::sleep(MS(21)).await;
         }

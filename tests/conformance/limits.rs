@@ -156,7 +156,7 @@ pub(crate) async fn a_lane_that_stands_still_is_reported_once(net: impl Net) {
     // Wait longer: the lane is not reported again, and the other lanes are never reported.
     let again = tokio::time::timeout(AFTER * 2, async {
         tokio::join!(stuck(&mut a), async {
-            for n in 0.. {
+            for n in 0..=u64::MAX {
                 peer.tell(tell(n)).unwrap();
                 tokio::time::sleep(AFTER / 100).await;
             }

@@ -192,11 +192,9 @@ async fn newest_exporter_shows_each_code_once_on_both_sides() {
     }
     tokio::time::sleep(SECOND).await;
     for node in [a, b] {
-        let recorder = prometheus_0_19::PrometheusBuilder::new().build_recorder();
+        let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
         let report = || {
-            metrics_0_25::with_local_recorder(&recorder, || {
-                Reporter::new(node, Options::new()).report()
-            })
+            metrics::with_local_recorder(&recorder, || Reporter::new(node, Options::new()).report())
         };
         // Another test has the global recorder of the older version.
         metrics::with_local_recorder(&metrics::NoopRecorder, report);

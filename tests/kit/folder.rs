@@ -11,10 +11,9 @@ pub struct Folder(PathBuf);
 impl Folder {
     pub fn new() -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
-        let name = format!("{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        // A test is target/debug/deps/NAME. Cargo tells only tests where target/tmp is.
-        let test = std::env::current_exe().unwrap();
-        let path = test.ancestors().nth(3).unwrap().join("tmp").join(name);
+        let count = COUNT.fetch_add(1, Ordering::Relaxed);
+        let path =
+            std::env::temp_dir().join(format!("cluster-quic-{}-{count}", std::process::id()));
         fs::create_dir_all(&path).unwrap();
         Self(path)
     }

@@ -5,11 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::ClusterTransport;
-use cluster_quic::openraft::{RaftTransport, serve, serve_group};
-use openraft::network::RaftNetworkFactory;
-use openraft::{BasicNode, Config, LogId, Raft, ServerState, SnapshotPolicy};
+use cluster_quic::openraft_0_10::{RaftTransport, serve, serve_group};
+use kit::until;
+use openraft::async_runtime::WatchReceiver;
+use openraft::network::NetSnapshot;
+use openraft::{BasicNode, Config, RaftMetrics, RaftNetworkFactory, ServerState, SnapshotPolicy};
 
-use crate::store::{Log, State, TypeConfig, Write};
+use crate::store::{Log, LogId, Raft, SnapshotData, State, TypeConfig, Write};
+use crate::uplinks::{Uplinks, uplink};
 
 /// What must happen, happens within this time, on a slow and busy machine too.
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
@@ -17,11 +20,11 @@ pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 pub(crate) struct RaftNode {
     pub(crate) id: u64,
     pub(crate) transport: ClusterTransport,
-    pub(crate) raft: Raft<TypeConfig>,
+    pub(crate) raft: Raft,
     pub(crate) state: State,
 }
 
-/// Snapshots are made only when a test asks for one.
+/// Snapshots are made only when a test asks for one. Pre-votes are off, because they would hide missed heartbeats.
 pub(crate) fn config() -> Config {
     Config {
         heartbeat_interval: 100,
@@ -29,8 +32,13 @@ pub(crate) fn config() -> Config {
         election_timeout_max: 1000,
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: 0,
+        enable_pre_vote: Some(false),
         ..Config::default()
     }
+}
+
+pub(crate) async fn new_snapshot() -> std::io::Result<SnapshotData> {
+    Ok(SnapshotData::default())
 }
 
 impl RaftNode {
@@ -45,22 +53,29 @@ impl RaftNode {
         let (network, state) = (RaftTransport::new(&transport).group(name), State::default());
         let config = Arc::new(config().validate().unwrap());
         let raft = Raft::new(id, config, network, Log::default(), state.clone()).await.unwrap();
-        serve_group(&transport, name, &raft).unwrap();
+        serve_group(&transport, name, &raft, new_snapshot).unwrap();
         Self { id, transport, raft, state }
     }
 
     pub(crate) async fn with(
         id: u64,
         transport: ClusterTransport,
-        network: impl RaftNetworkFactory<TypeConfig>,
+        network: impl RaftNetworkFactory<
+            TypeConfig,
+            Network: NetSnapshot<TypeConfig, SnapshotData = SnapshotData>,
+        >,
         config: Config,
         log: Log,
         state: State,
     ) -> Self {
         let config = Arc::new(config.validate().unwrap());
         let raft = Raft::new(id, config, network, log, state.clone()).await.unwrap();
-        serve(&transport, &raft).unwrap();
+        serve(&transport, &raft, new_snapshot).unwrap();
         Self { id, transport, raft, state }
+    }
+
+    pub(crate) fn metrics(&self) -> RaftMetrics<TypeConfig> {
+        self.raft.metrics().borrow_watched().clone()
     }
 
     pub(crate) fn member(&self) -> (u64, BasicNode) {
@@ -72,8 +87,8 @@ impl RaftNode {
     }
 
     /// Makes a snapshot and drops all entries, so that another node can only get the snapshot.
-    pub(crate) async fn snapshot_only(&self) -> LogId<u64> {
-        let applied = self.raft.metrics().borrow().last_applied.unwrap();
+    pub(crate) async fn snapshot_only(&self) -> LogId {
+        let applied = self.metrics().last_applied.unwrap();
         let wait = self.raft.wait(Some(LIMIT));
         self.raft.trigger().snapshot().await.unwrap();
         wait.snapshot(applied, "a snapshot").await.unwrap();
@@ -83,7 +98,7 @@ impl RaftNode {
     }
 
     /// Ends the node at once, and tells nobody.
-    pub(crate) async fn kill(self) {
+    pub(crate) async fn kill(&self) {
         self.transport.shutdown(Duration::ZERO).await;
         self.raft.shutdown().await.unwrap();
     }
@@ -101,16 +116,37 @@ impl RaftNode {
     }
 }
 
+/// A cluster of three on 100 Mbit/s, with openraft's own time limits. The first node is the leader.
+pub(crate) async fn three(world: &Uplinks) -> Vec<RaftNode> {
+    let mut nodes = Vec::new();
+    for id in 1..=3 {
+        let transport = world.node(id, uplink());
+        let (network, config) = (RaftTransport::new(&transport), Config::default());
+        nodes.push(
+            RaftNode::with(id, transport, network, config, Log::default(), State::default()).await,
+        );
+    }
+    found(&nodes).await;
+    assert_eq!(leader(&nodes).await, 0);
+    nodes[0].write("color", "red").await;
+    for node in &nodes {
+        node.knows("color", "red").await;
+    }
+    nodes
+}
+
 /// Makes a cluster of these nodes.
 pub(crate) async fn found(nodes: &[RaftNode]) {
     let members: BTreeMap<_, _> = nodes.iter().map(RaftNode::member).collect();
     nodes[0].raft.initialize(members).await.unwrap();
 }
 
-/// Waits until one of the nodes is the leader, and returns its place among them.
+/// Waits until one of the nodes is the leader and can write, and returns its place among them.
 pub(crate) async fn leader(nodes: &[RaftNode]) -> usize {
-    let wait = nodes[0].raft.wait(Some(LIMIT));
-    let leads = |node: &RaftNode| node.raft.metrics().borrow().state == ServerState::Leader;
-    wait.metrics(|_| nodes.iter().any(leads), "a leader").await.unwrap();
+    let leads = |node: &RaftNode| {
+        let now = node.metrics();
+        now.state == ServerState::Leader && now.last_quorum_acked.is_some()
+    };
+    until("a leader", || nodes.iter().any(leads)).await;
     nodes.iter().position(leads).unwrap()
 }

@@ -27,7 +27,7 @@ async fn a_handler_that_computes_causes_no_election() {
         Ok(())
     };
     COMPUTE.serve(&follower.transport, compute).unwrap();
-    let term = leader.raft.metrics().borrow().current_term;
+    let term = leader.metrics().current_term;
     COMPUTE.call(&leader.transport, follower.transport.address(), &()).await.unwrap();
-    assert!(nodes.iter().all(|node| node.raft.metrics().borrow().current_term <= term));
+    assert!(nodes.iter().all(|node| node.metrics().current_term <= term));
 }

@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_quic::openraft::RaftTransport;
+use cluster_quic::openraft_0_10::RaftTransport;
 use cluster_quic::simulation::unstable::{Pipe, Random};
-use cluster_quic::{Address, ClusterTransport};
-use openraft::{BasicNode, ServerState};
+use openraft::{ReadPolicy, ServerState};
 use stateright::semantics::register::{Register, RegisterOp, RegisterRet};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester};
 use tokio::task::JoinSet;
@@ -29,67 +28,18 @@ const KEY_EVERY: Duration = Duration::from_millis(500);
 const FAULTS: usize = 30;
 
 /// The value of a key: the number of the write, or 0 if there was none.
-pub(crate) type Value = u64;
+type Value = u64;
 
-/// A node of a replicated store, with either version of openraft.
-pub(crate) trait Replica: Send + Sync + 'static {
-    /// What survives a restart.
-    type Log: Clone + Default;
-
-    async fn start(id: u64, transport: ClusterTransport, log: Self::Log) -> Self;
-    fn transport(&self) -> &ClusterTransport;
-    async fn initialize(&self, members: BTreeMap<u64, Address>);
-    /// It may be wrong.
-    fn is_leader(&self) -> bool;
-    /// Returns whether the write has succeeded.
-    fn write(&self, key: u64, value: Value) -> impl Future<Output = bool> + Send;
-    /// `None` if the read has failed.
-    fn read(&self, key: u64) -> impl Future<Output = Option<Value>> + Send;
-    async fn kill(&self);
+async fn write(node: &RaftNode, key: u64, value: Value) -> bool {
+    let write = Write { key: format!("key-{key}"), value: value.to_string() };
+    node.raft.client_write(write).await.is_ok()
 }
 
-impl Replica for RaftNode {
-    type Log = Log;
-
-    async fn start(id: u64, transport: ClusterTransport, log: Log) -> Self {
-        let network = RaftTransport::new(&transport);
-        Self::with(id, transport, network, config(), log, State::default()).await
-    }
-
-    fn transport(&self) -> &ClusterTransport {
-        &self.transport
-    }
-
-    async fn initialize(&self, members: BTreeMap<u64, Address>) {
-        let members = members.into_iter().map(|(id, address)| (id, BasicNode::new(address)));
-        self.raft.initialize(BTreeMap::from_iter(members)).await.unwrap();
-    }
-
-    fn is_leader(&self) -> bool {
-        self.raft.metrics().borrow().state == ServerState::Leader
-    }
-
-    async fn write(&self, key: u64, value: Value) -> bool {
-        self.raft
-            .client_write(Write { key: format!("key-{key}"), value: value.to_string() })
-            .await
-            .is_ok()
-    }
-
-    async fn read(&self, key: u64) -> Option<Value> {
-        self.raft.ensure_linearizable().await.ok()?;
-        Some(
-            self.state
-                .read(&format!("key-{key}"))
-                .pop()
-                .map_or(0, |(_, value)| value.parse().unwrap()),
-        )
-    }
-
-    async fn kill(&self) {
-        self.transport.shutdown(Duration::ZERO).await;
-        self.raft.shutdown().await.unwrap();
-    }
+/// `None` if the read has failed.
+async fn read(node: &RaftNode, key: u64) -> Option<Value> {
+    node.raft.ensure_linearizable(ReadPolicy::ReadIndex).await.ok()?;
+    let found = node.state.read(&format!("key-{key}")).pop();
+    Some(found.map_or(0, |(_, value)| value.parse().unwrap()))
 }
 
 /// What a client did with a key.
@@ -147,16 +97,17 @@ impl History {
 }
 
 /// The nodes that run, and what the clients did.
-struct Shared<R> {
-    nodes: Mutex<BTreeMap<u64, Arc<R>>>,
+struct Shared {
+    nodes: Mutex<BTreeMap<u64, Arc<RaftNode>>>,
     history: Mutex<History>,
 }
 
-impl<R: Replica> Shared<R> {
+impl Shared {
     /// A node that takes itself for the leader.
-    fn leader(&self, random: &mut Random) -> Option<Arc<R>> {
+    fn leader(&self, random: &mut Random) -> Option<Arc<RaftNode>> {
         let nodes = self.nodes.lock().unwrap();
-        let leaders: Vec<_> = nodes.values().filter(|node| node.is_leader()).collect();
+        let leaders: Vec<_> =
+            nodes.values().filter(|node| node.metrics().state == ServerState::Leader).collect();
         let chosen = (random.chance() * leaders.len() as f64) as usize;
         leaders.get(chosen).map(|node| (*node).clone())
     }
@@ -164,7 +115,7 @@ impl<R: Replica> Shared<R> {
     /// Reads and writes keys until the test ends.
     async fn client(self: Arc<Self>, mut thread: u64, mut random: Random) {
         let begin = Instant::now();
-        for number in 1.. {
+        for number in 1..=u64::MAX {
             sleep(Duration::from_millis((random.chance() * 200.0) as u64)).await;
             let Some(leader) = self.leader(&mut random) else { continue };
             let newest = KEYS + (begin.elapsed().as_millis() / KEY_EVERY.as_millis()) as u64;
@@ -174,13 +125,13 @@ impl<R: Replica> Shared<R> {
             if random.chance() < 0.5 {
                 let value = thread * 1_000_000 + number;
                 let operation = begin(RegisterOp::Write(value));
-                match timeout(Duration::from_secs(1), leader.write(key, value)).await {
+                match timeout(Duration::from_secs(1), write(&leader, key, value)).await {
                     Ok(true) => end(operation, RegisterRet::WriteOk),
                     _ => thread += CLIENTS,
                 }
             } else {
                 let operation = begin(RegisterOp::Read);
-                if let Ok(Some(value)) = timeout(Duration::from_secs(1), leader.read(key)).await {
+                if let Ok(Some(value)) = timeout(Duration::from_secs(1), read(&leader, key)).await {
                     end(operation, RegisterRet::ReadOk(value));
                 }
             }
@@ -189,20 +140,23 @@ impl<R: Replica> Shared<R> {
 }
 
 /// Cuts off, kills and starts nodes at random.
-async fn schedule<R: Replica>(seed: u64) -> History {
+async fn schedule(seed: u64) -> History {
     let world = Uplinks::new();
     let mut random = Random::new(seed);
     let shared = Arc::new(Shared { nodes: Mutex::default(), history: Mutex::default() });
-    let logs: BTreeMap<u64, R::Log> = (1..=NODES).map(|id| (id, R::Log::default())).collect();
+    let logs: BTreeMap<u64, Log> = (1..=NODES).map(|id| (id, Log::default())).collect();
     // A node that starts again has its log, and makes its state from that.
     let start = async |id: u64| {
-        let node = Arc::new(R::start(id, world.node(id, Pipe::default()), logs[&id].clone()).await);
+        let transport = world.node(id, Pipe::default());
+        let (network, log) = (RaftTransport::new(&transport), logs[&id].clone());
+        let node =
+            Arc::new(RaftNode::with(id, transport, network, config(), log, State::default()).await);
         shared.nodes.lock().unwrap().insert(id, Arc::clone(&node));
         node
     };
     let mut nodes = BTreeMap::from([(1, start(1).await), (2, start(2).await), (3, start(3).await)]);
-    let members = nodes.iter().map(|(id, node)| (*id, node.transport().address().clone()));
-    nodes[&1].initialize(members.collect()).await;
+    let members = BTreeMap::from_iter(nodes.values().map(|node| node.member()));
+    nodes[&1].raft.initialize(members).await.unwrap();
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {
         let random = Random::new(seed * 1000 + client);
@@ -227,7 +181,7 @@ async fn schedule<R: Replica>(seed: u64) -> History {
             Some(node) => {
                 shared.nodes.lock().unwrap().remove(&id);
                 world.cut(id, true);
-                R::kill(&node).await;
+                node.kill().await;
             }
         }
     }
@@ -250,17 +204,13 @@ async fn schedule<R: Replica>(seed: u64) -> History {
 
 #[tokio::test(start_paused = true)]
 async fn the_store_is_linearizable_in_random_schedules() {
-    check_random_schedules::<RaftNode>().await;
-}
-
-pub(crate) async fn check_random_schedules<R: Replica>() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let seeds = match number("CLUSTER_QUIC_SEED") {
         Some(seed) => seed..seed + 1,
         None => 0..number("CLUSTER_QUIC_SEEDS").unwrap_or(5),
     };
     for seed in seeds {
-        let history = schedule::<R>(seed).await;
+        let history = schedule(seed).await;
         let done = history.operations.iter().filter(|operation| operation.ended.is_some()).count();
         println!("seed {seed}: {done} operations of {}", history.operations.len());
         assert!(done > 50, "seed {seed}: only {done} operations succeeded");

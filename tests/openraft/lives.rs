@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 use std::future::pending;
 
-use cluster_quic::openraft::{serve_group, stop_serving};
+use cluster_quic::openraft_0_10::{serve_group, stop_serving};
 use cluster_quic::{ClusterTransport, Config, InProcessNetwork, Peer};
 use kit::until;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
-use crate::cluster::{LIMIT, RaftNode, found, leader};
+use crate::cluster::{LIMIT, RaftNode, found, leader, new_snapshot, three};
+use crate::uplinks::{RTT, Uplinks};
 
 #[tokio::test(start_paused = true)]
 async fn a_cluster_survives_its_leader_and_grows_by_a_snapshot() {
@@ -37,11 +39,35 @@ async fn a_cluster_survives_its_leader_and_grows_by_a_snapshot() {
     let (id, address) = new.member();
     old.add_learner(id, address, true).await.unwrap();
     new.knows("color", "blue").await;
-    assert_eq!(new.raft.metrics().borrow().snapshot, Some(applied), "it came by a snapshot");
+    assert_eq!(new.metrics().snapshot, Some(applied), "it came by a snapshot");
     let members: BTreeSet<_> = nodes.iter().map(|node| node.id).chain([4]).collect();
     old.change_membership(members, false).await.unwrap();
     nodes[second].write("color", "green").await;
     new.knows("color", "green").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_partitioned_leader_is_replaced() {
+    let world = Uplinks::new();
+    let nodes = three(&world).await;
+    world.cut(1, true);
+    let others = &nodes[1..];
+    let leader = leader(others).await;
+    others[leader].write("color", "blue").await;
+    others[1 - leader].knows("color", "blue").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_transfer_waits_for_no_election_timeout() {
+    let world = Uplinks::new();
+    let nodes = three(&world).await;
+    let begin = Instant::now();
+    nodes[0].raft.trigger().transfer_leader(3).await.unwrap();
+    nodes[2].raft.wait(Some(LIMIT)).current_leader(3, "the transfer").await.unwrap();
+    assert!(begin.elapsed() < 5 * RTT, "{:?}", begin.elapsed());
+    assert_eq!(leader(&nodes).await, 2);
+    nodes[2].write("color", "blue").await;
+    nodes[1].knows("color", "blue").await;
 }
 
 /// Two groups on the same nodes keep apart what they write. Each has a leader of its own, and sends its own snapshot.
@@ -74,9 +100,9 @@ async fn several_groups_share_the_nodes_and_their_connections() {
     }
     // A node can leave a group, and come back to it.
     let (transport, node) = (&transports[0], &groups[0].1[0]);
-    serve_group(transport, "orders", &node.raft).unwrap_err();
+    serve_group(transport, "orders", &node.raft, new_snapshot).unwrap_err();
     stop_serving(transport, "orders", &node.raft);
-    serve_group(transport, "orders", &node.raft).unwrap();
+    serve_group(transport, "orders", &node.raft, new_snapshot).unwrap();
     groups[0].1[leader(&groups[0].1).await].write("group", "back").await;
     node.knows("group", "back").await;
 }

@@ -3,23 +3,20 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use openraft::error::{
-    Fatal, Infallible, InstallSnapshotError, RPCError, RaftError, ReplicationClosed, StreamingError,
-};
-use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
+use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::{BasicNode, Snapshot, Vote};
+use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use tokio::time::Instant;
 
-use crate::store::TypeConfig;
+use crate::store::{Snapshot, SnapshotData, TypeConfig, Vote};
 
 /// What a leader has sent.
 #[derive(Debug, Default)]
 pub(crate) struct Sent {
-    /// To which node each heartbeat went, and how long it took until it was answered. openraft gives up after 50 ms.
+    /// To which node each heartbeat went, and how long it took until it was answered. A heartbeat times out after one interval.
     pub(crate) heartbeats: Vec<(u64, Duration)>,
     /// How often a node asked another one for its vote.
     pub(crate) votes: usize,
@@ -32,7 +29,10 @@ pub(crate) struct Noted<N> {
     pub(crate) sent: Arc<Mutex<Sent>>,
 }
 
-impl<F: RaftNetworkFactory<TypeConfig>> RaftNetworkFactory<TypeConfig> for Noted<F> {
+impl<F: RaftNetworkFactory<TypeConfig>> RaftNetworkFactory<TypeConfig> for Noted<F>
+where
+    F::Network: RaftNetworkV2<TypeConfig, SnapshotData = SnapshotData>,
+{
     type Network = Noted<F::Network>;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> Self::Network {
@@ -54,17 +54,21 @@ impl Drop for Heartbeat {
     }
 }
 
-type Failed<E = Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
+impl<N: RaftNetworkV2<TypeConfig, SnapshotData = SnapshotData>> RaftNetworkV2<TypeConfig>
+    for Noted<N>
+{
+    type SnapshotData = SnapshotData;
 
-impl<N: RaftNetwork<TypeConfig>> RaftNetwork<TypeConfig> for Noted<N> {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, Failed> {
-        let heartbeat =
-            Heartbeat { to: self.to, begin: Instant::now(), sent: Arc::clone(&self.sent) };
-        let heartbeat = request.entries.is_empty().then_some(heartbeat);
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        let heartbeat = request.entries.is_empty().then(|| Heartbeat {
+            to: self.to,
+            begin: Instant::now(),
+            sent: Arc::clone(&self.sent),
+        });
         let answer = self.network.append_entries(request, option).await;
         drop(heartbeat);
         answer
@@ -72,32 +76,20 @@ impl<N: RaftNetwork<TypeConfig>> RaftNetwork<TypeConfig> for Noted<N> {
 
     async fn vote(
         &mut self,
-        request: VoteRequest<u64>,
+        request: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<u64>, Failed> {
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         self.sent.lock().unwrap().votes += 1;
         self.network.vote(request, option).await
     }
 
     async fn full_snapshot(
         &mut self,
-        vote: Vote<u64>,
-        snapshot: Snapshot<TypeConfig>,
+        vote: Vote,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
-    ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         self.network.full_snapshot(vote, snapshot, cancel, option).await
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        request: InstallSnapshotRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, Failed<InstallSnapshotError>> {
-        self.network.install_snapshot(request, option).await
-    }
-
-    fn backoff(&self) -> Backoff {
-        self.network.backoff()
     }
 }

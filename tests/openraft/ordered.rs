@@ -7,22 +7,18 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use cluster_quic::{ClusterTransport, Peer, Received, RemoteTell};
-use openraft::error::{
-    Fatal, Infallible, InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError,
-    ReplicationClosed, StreamingError,
-};
-use openraft::network::{RPCOption, RaftNetwork, RaftNetworkFactory};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError};
+use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::{BasicNode, Raft, Snapshot, Vote};
+use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
-use tokio::task::JoinSet;
+use tokio::time::timeout;
 
-use crate::store::TypeConfig;
+use crate::store::{LogId, Raft, Snapshot, SnapshotData, SnapshotMeta, TypeConfig, Vote};
 
 /// Bytes of a snapshot in one message.
 const PART: usize = 1 << 20;
@@ -40,26 +36,32 @@ pub(crate) struct Ordered {
     pub(crate) waiting: Waiting,
 }
 
-#[derive(Clone)]
 pub(crate) struct OrderedPeer {
     peer: Peer,
-    target: u64,
     waiting: Waiting,
 }
 
 #[derive(Serialize, Deserialize)]
 enum Question {
     Append(AppendEntriesRequest<TypeConfig>),
-    Vote(VoteRequest<u64>),
-    Snapshot(InstallSnapshotRequest<TypeConfig>),
+    Vote(VoteRequest<TypeConfig>),
+    /// Follows the parts of the snapshot.
+    Snapshot(Vote, SnapshotMeta),
+}
+
+#[derive(Serialize, Deserialize)]
+enum Appended {
+    Accepted(Option<LogId>),
+    Conflict(LogId),
+    HigherVote(Vote),
 }
 
 impl RaftNetworkFactory<TypeConfig> for Ordered {
     type Network = OrderedPeer;
 
-    async fn new_client(&mut self, target: u64, node: &BasicNode) -> OrderedPeer {
+    async fn new_client(&mut self, _: u64, node: &BasicNode) -> OrderedPeer {
         let peer = self.transport.peer(&node.addr.parse().unwrap()).unwrap();
-        OrderedPeer { peer, target, waiting: self.waiting.clone() }
+        OrderedPeer { peer, waiting: self.waiting.clone() }
     }
 }
 
@@ -77,36 +79,59 @@ async fn send(peer: &Peer, manifest: String, payload: Vec<u8>) {
 }
 
 impl OrderedPeer {
-    async fn ask<A: DeserializeOwned, E: std::error::Error + DeserializeOwned>(
+    async fn ask_in_time<A: DeserializeOwned>(
         &self,
         question: Question,
-    ) -> Result<A, RPCError<u64, BasicNode, E>> {
+        option: RPCOption,
+    ) -> Result<A, NetworkError<TypeConfig>> {
+        let answer = timeout(option.hard_ttl(), self.ask(question)).await;
+        answer.map_err(|error| NetworkError::new(&error))?
+    }
+
+    async fn ask<A: DeserializeOwned>(
+        &self,
+        question: Question,
+    ) -> Result<A, NetworkError<TypeConfig>> {
         let (answer, answered) = oneshot::channel();
         let number = NEXT.fetch_add(1, Relaxed);
         self.waiting.0.lock().unwrap().insert(number, answer);
         send(&self.peer, format!("question {number}"), encode(&question)).await;
         let answer = answered.await.map_err(|error| NetworkError::new(&error))?;
-        decode::<Result<A, E>>(&answer).map_err(|error| RemoteError::new(self.target, error).into())
+        Ok(decode(&answer))
     }
 }
 
 /// Answers the other nodes, and receives their answers.
-pub(crate) fn serve(transport: &ClusterTransport, raft: Raft<TypeConfig>, waiting: Waiting) {
+pub(crate) fn serve(transport: &ClusterTransport, raft: Raft, waiting: Waiting) {
+    let snapshot = Arc::new(Mutex::new(Vec::new()));
     let handler = move |tell: Received| {
         let (kind, number) = tell.manifest().split_once(' ').unwrap();
         let (raft, peer, payload) = (raft.clone(), tell.peer().clone(), tell.payload().to_vec());
         if kind == "answer" {
             let waits = waiting.0.lock().unwrap().remove(&number.parse().unwrap());
             waits.map(|waits| waits.send(payload));
+        } else if kind == "part" {
+            let mut snapshot = snapshot.lock().unwrap();
+            snapshot.truncate(number.parse::<usize>().unwrap() * PART);
+            snapshot.extend(payload);
         } else {
+            let snapshot = Arc::clone(&snapshot);
             let answer = format!("answer {number}");
             tokio::spawn(async move {
                 let payload = match decode(&payload) {
-                    Question::Append(request) => encode(&raft.append_entries(request).await),
-                    Question::Vote(request) => encode(&raft.vote(request).await),
-                    Question::Snapshot(request) => {
-                        let installed = raft.install_snapshot(request).await;
-                        encode(&installed.map(|answer| answer.vote))
+                    Question::Append(request) => {
+                        encode(&match raft.append_entries(request).await.unwrap() {
+                            Ok(last) => Appended::Accepted(last),
+                            Err(AppendError::Conflict { log_id, .. }) => Appended::Conflict(log_id),
+                            Err(AppendError::HigherVote(vote)) => Appended::HigherVote(vote),
+                        })
+                    }
+                    Question::Vote(request) => encode(&raft.vote(request).await.unwrap()),
+                    Question::Snapshot(vote, meta) => {
+                        let snapshot = SnapshotData::new(snapshot.lock().unwrap().clone());
+                        let installed =
+                            raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await;
+                        encode(&installed.unwrap().vote)
                     }
                 };
                 send(&peer, answer, payload).await;
@@ -117,61 +142,41 @@ pub(crate) fn serve(transport: &ClusterTransport, raft: Raft<TypeConfig>, waitin
     transport.on_tell(handler).unwrap();
 }
 
-type Failed<E = Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
+impl RaftNetworkV2<TypeConfig> for OrderedPeer {
+    type SnapshotData = SnapshotData;
 
-impl RaftNetwork<TypeConfig> for OrderedPeer {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
-        _: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, Failed> {
-        self.ask(Question::Append(request)).await
+        option: RPCOption,
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
+        Ok(match self.ask_in_time(Question::Append(request), option).await? {
+            Appended::Accepted(last) => Ok(last),
+            Appended::Conflict(log_id) => Err(AppendError::Conflict { log_id, hint: None }),
+            Appended::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
+        })
     }
 
     async fn vote(
         &mut self,
-        request: VoteRequest<u64>,
-        _: RPCOption,
-    ) -> Result<VoteResponse<u64>, Failed> {
-        self.ask(Question::Vote(request)).await
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        Ok(self.ask_in_time(Question::Vote(request), option).await?)
     }
 
     /// Hands over the whole snapshot at once, in parts.
     async fn full_snapshot(
         &mut self,
-        vote: Vote<u64>,
-        snapshot: Snapshot<TypeConfig>,
+        vote: Vote,
+        snapshot: Snapshot,
         _: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
-    ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let Snapshot { meta, snapshot } = snapshot;
-        let data = snapshot.into_inner();
-        let mut parts = JoinSet::new();
-        for (n, part) in data.chunks(PART).enumerate() {
-            let request = InstallSnapshotRequest {
-                vote,
-                meta: meta.clone(),
-                offset: (n * PART) as u64,
-                data: part.to_vec(),
-                done: (n + 1) * PART >= data.len(),
-            };
-            let peer = self.clone();
-            parts.spawn(async move { peer.ask(Question::Snapshot(request)).await });
+        for (n, part) in snapshot.get_ref().chunks(PART).enumerate() {
+            send(&self.peer, format!("part {n}"), part.to_vec()).await;
         }
-        let mut answer = vote;
-        for part in parts.join_all().await {
-            let part: Result<Vote<u64>, Failed<InstallSnapshotError>> = part;
-            let part = part.map_err(|error| NetworkError::new(&error))?;
-            answer = if part > answer { part } else { answer };
-        }
-        Ok(SnapshotResponse::new(answer))
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        _: InstallSnapshotRequest<TypeConfig>,
-        _: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, Failed<InstallSnapshotError>> {
-        unreachable!("`full_snapshot` sends snapshots")
+        Ok(SnapshotResponse::new(self.ask(Question::Snapshot(vote, meta)).await?))
     }
 }

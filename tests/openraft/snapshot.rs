@@ -8,22 +8,18 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_quic::ClusterTransport;
-use cluster_quic::openraft::RaftTransport;
-use cluster_quic::simulation::unstable::Pipe;
+use cluster_quic::openraft_0_10::RaftTransport;
 use kit::percentile;
 use openraft::storage::RaftStateMachine;
-use openraft::{Config, SnapshotMeta, SnapshotPolicy};
+use openraft::{Config, SnapshotPolicy};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{LIMIT, RaftNode, found, leader};
 use crate::noted::{Noted, Sent};
 use crate::ordered::{self, Ordered, Waiting};
-use crate::store::{Log, State, Write};
-use crate::uplinks::Uplinks;
-
-/// The link's delay in one direction.
-const DELAY: Duration = Duration::from_millis(10);
+use crate::store::{Log, SnapshotMeta, State, Write};
+use crate::uplinks::{RTT, Uplinks, uplink};
 
 /// How many clients write during the snapshot.
 const CLIENTS: usize = 20;
@@ -33,16 +29,12 @@ fn megabytes() -> usize {
     std::env::var("CLUSTER_QUIC_SNAPSHOT_MB").map_or(200, |text| text.parse().unwrap())
 }
 
-/// 100 Mbit/s for all that a node sends.
-fn uplink() -> Pipe {
-    Pipe { rate: Some(12_500_000.0), delay: DELAY, queue: 1_000_000, ..Pipe::default() }
-}
-
 /// openraft's own time limits: a heartbeat every 50 ms, and an election after 150 to 300 ms without one.
 fn config() -> Config {
     Config {
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: 0,
+        enable_pre_vote: Some(false),
         ..Config::default()
     }
 }
@@ -52,7 +44,7 @@ async fn filled(megabytes: usize) -> State {
     let mut state = State::default();
     let value = "x".repeat(1_000_000);
     let lines: String = (0..megabytes).map(|n| format!("filling-{n} {value}\n")).collect();
-    let snapshot = Box::new(Cursor::new(lines.into_bytes()));
+    let snapshot = Cursor::new(lines.into_bytes());
     state.install_snapshot(&SnapshotMeta::default(), snapshot).await.unwrap();
     state
 }
@@ -90,7 +82,7 @@ async fn a_member_comes_late(
     let leader = leader(&nodes).await;
     nodes[leader].write("color", "red").await;
     nodes[leader].snapshot_only().await;
-    let term = |node: &RaftNode| node.raft.metrics().borrow().current_term;
+    let term = |node: &RaftNode| node.metrics().current_term;
     let before = term(&nodes[leader]);
     *sent.lock().unwrap() = Sent::default();
 
@@ -158,7 +150,7 @@ async fn a_large_snapshot_causes_no_election() {
     assert!(outcome.took.is_some(), "the snapshot arrives");
     assert_eq!((outcome.votes, outcome.elections), (0, 0), "nobody asks for votes");
     let p99 = outcome.heartbeat(99);
-    assert!(p99 <= 2 * DELAY + Duration::from_millis(20), "a round trip of {p99:?}");
+    assert!(p99 <= RTT + Duration::from_millis(20), "a round trip of {p99:?}");
 }
 
 /// No client writes meanwhile, so only heartbeats tell the follower that its leader is alive.
@@ -189,13 +181,13 @@ async fn a_follower_that_was_away_gets_a_snapshot_and_keeps_its_leader() {
     leader.snapshot_only().await;
     // Long enough for the leader to try more and more rarely.
     sleep(Duration::from_secs(30)).await;
-    let term = leader.raft.metrics().borrow().current_term;
+    let term = leader.metrics().current_term;
     sent.lock().unwrap().votes = 0;
 
     let back = start(id).await;
     back.raft.wait(Some(LIMIT)).metrics(|now| now.snapshot.is_some(), "a snapshot").await.unwrap();
     assert_eq!(sent.lock().unwrap().votes, 0, "nobody asks for votes");
-    assert_eq!(leader.raft.metrics().borrow().current_term, term, "no election");
+    assert_eq!(leader.metrics().current_term, term, "no election");
 }
 
 /// openraft sends it again, over the next connection.

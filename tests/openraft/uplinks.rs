@@ -8,6 +8,14 @@ use cluster_quic::{ClusterTransport, Config};
 
 const NODES: std::ops::RangeInclusive<u8> = 1..=3;
 
+/// The round trip between two nodes with an [`uplink`].
+pub(crate) const RTT: Duration = Duration::from_millis(20);
+
+/// 100 Mbit/s for all that a node sends.
+pub(crate) fn uplink() -> Pipe {
+    Pipe { rate: Some(12_500_000.0), delay: RTT / 2, queue: 1_000_000, ..Pipe::default() }
+}
+
 pub(crate) struct Uplinks(Simulation);
 
 impl Uplinks {

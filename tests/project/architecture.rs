@@ -84,7 +84,7 @@ fn only_its_adapter_knows_chitchat() {
 
 #[test]
 fn only_its_adapter_knows_openraft() {
-    let naming = [naming("openraft::"), naming("openraft_0_10::")].concat();
+    let naming = naming("openraft::");
     assert!(naming.iter().all(|file| file.starts_with("adapters/openraft")), "{naming:?}");
 }
 
@@ -104,7 +104,6 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
         "backend/quic/socket/tcp",
         "backend/quic/tasks.rs",
         "backend/quic/timestamps.rs",
-        "adapters/openraft/entries.rs",
         "messaging/rpc/stream/opening.rs",
         "messaging/rpc/stream/owner.rs",
         "messaging/rpc/call/",
@@ -149,13 +148,8 @@ fn only_the_locks_handle_poisoning() {
 #[test]
 fn selects_are_biased() {
     // Real sockets, and engines with random numbers of their own.
-    let exempt = [
-        "backend/quic/socket/",
-        "adapters/atomr",
-        "adapters/chitchat",
-        "adapters/openraft",
-        "adapters/raft",
-    ];
+    let exempt =
+        ["backend/quic/socket/", "adapters/atomr", "adapters/chitchat", "adapters/openraft"];
     for (file, code) in CODE.iter().filter(|(file, _)| !exempt.iter().any(|e| file.starts_with(e)))
     {
         let mut bodies = code.split("select! {").skip(1);

@@ -1,7 +1,6 @@
-//! The project beside the library: its guides and their commands, the README's programs, and the oldest Rust.
+//! The project beside the library: its guides and their commands, and the README's programs.
 
 mod architecture;
 mod commands;
 mod guides;
 mod readme;
-mod rust_version;

@@ -77,11 +77,16 @@ fn start(name: &str, folder: &Path) -> Process {
         }
     }
     cargo.arg("--manifest-path").arg(concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml"));
-    assert!(cargo.status().unwrap().success(), "{name} does not build");
-    // target/debug/deps/project-0123456789abcdef
-    let own = std::env::current_exe().unwrap();
-    let program = own.parent().unwrap().with_file_name("examples").join(name);
-    let mut program = Command::new(program);
+    let built = cargo
+        .arg("--message-format=json-render-diagnostics")
+        .stderr(Stdio::inherit())
+        .output()
+        .unwrap();
+    assert!(built.status.success(), "{name} does not build");
+    let messages =
+        serde_json::Deserializer::from_slice(&built.stdout).into_iter::<serde_json::Value>();
+    let example = messages.map(Result::unwrap).find(|message| message["target"]["name"] == name);
+    let mut program = Command::new(example.unwrap()["executable"].as_str().unwrap());
     Process(program.current_dir(folder).stdout(Stdio::piped()).spawn().unwrap())
 }
 

@@ -124,7 +124,7 @@ impl Member {
 }
 
 async fn send(node: ClusterTransport, to: Address, log: Log) {
-    for n in 0.. {
+    for n in 0..=u32::MAX {
         log.write((to.host(), COUNT.tell(&node, &to, &n), ECHO.call(&node, &to, &n).await));
         sleep(SECOND).await;
     }

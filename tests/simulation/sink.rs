@@ -26,8 +26,8 @@ pub(crate) fn target_path(target: u64) -> String {
 pub(crate) fn tell(record: Record, size: usize) -> RemoteTell {
     let mut payload = vec![record.number as u8; size.max(32)];
     let words = [record.from, record.incarnation, record.target, record.number];
-    for (bytes, word) in payload.chunks_exact_mut(8).zip(words) {
-        bytes.copy_from_slice(&word.to_le_bytes());
+    for (bytes, word) in payload.as_chunks_mut().0.iter_mut().zip(words) {
+        *bytes = word.to_le_bytes();
     }
     RemoteTell {
         target_path: target_path(record.target),

@@ -34,10 +34,7 @@ fn length() -> impl Strategy<Value = usize> {
 fn text() -> impl Strategy<Value = String> {
     (length(), "[a-zé/ü€:@.]").prop_map(|(len, unit)| {
         let mut text = unit.repeat(len / unit.len() + 1);
-        while text.len() > len && !text.is_char_boundary(len) {
-            text.pop();
-        }
-        text.truncate(if text.is_char_boundary(len) { len } else { 0 });
+        text.truncate(text.floor_char_boundary(len));
         text
     })
 }

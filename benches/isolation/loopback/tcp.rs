@@ -55,7 +55,7 @@ impl Tcp {
 
     pub(super) async fn saturate(&self, sink: &Arc<Sink>, payload: usize, full: &Notify) {
         let ahead = (AHEAD_BYTES / payload).clamp(1, AHEAD) as u64;
-        for sent in 0.. {
+        for sent in 0..=u64::MAX {
             while sent >= sink.received() + ahead {
                 full.notify_one();
                 sleep(LOOK).await;

@@ -1,5 +1,7 @@
 //! The table of all metrics. `docs/observability.md` has the same table, and a test compares them.
 
+use metrics::Unit;
+
 /// One metric.
 #[derive(Debug)]
 pub(super) struct Metric {
@@ -8,13 +10,6 @@ pub(super) struct Metric {
     pub(super) unit: Unit,
     pub(super) labels: Labels,
     pub(super) help: &'static str,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Unit {
-    Count,
-    Bytes,
-    Seconds,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

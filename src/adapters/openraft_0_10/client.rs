@@ -1,35 +1,40 @@
-//! The sending side. openraft 0.10 sends heartbeats from a separate task. So this adapter, unlike the one for 0.9, adds no
-//! heartbeats of its own.
+//! The sending side.
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft_0_10::errors::{
+use openraft::errors::{
     NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
 };
-use openraft_0_10::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
-use openraft_0_10::raft::{
+use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft_0_10::type_config::alias::SnapshotOf;
-use openraft_0_10::vote::{RaftLeaderId, RaftVote};
-use openraft_0_10::{BasicNode, ErrorSubject, ErrorVerb, RaftTypeConfig, Snapshot, StorageError};
+use openraft::type_config::alias::SnapshotOf;
+use openraft::vote::{RaftLeaderId, RaftVote};
+use openraft::{BasicNode, ErrorSubject, ErrorVerb, RaftTypeConfig, Snapshot, StorageError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncSeek};
 use tokio::task::coop;
+use tokio::time::timeout;
 
 use super::Names;
+use super::refused::{RefusedEntries, is_refusal};
 use super::rejection::{AppendResponse, Rejection};
-use crate::adapters::raft::snapshot::{self, TransferError};
-use crate::adapters::raft::{ENTRIES_TIMEOUT, Ended, call, needs_smaller_batch};
+use super::snapshot::{self, TransferError};
 use crate::error::{CallError, StreamError};
 use crate::peer::Peer;
 use crate::transport::ClusterTransport;
+use crate::util::sync::Mutex;
 use crate::util::text::escape;
+
+/// How long a call that carries entries may take.
+const ENTRIES_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Finds the peer that runs a Raft node.
 type Find<C> = dyn Fn(&<C as RaftTypeConfig>::NodeId, &<C as RaftTypeConfig>::Node) -> Result<Peer, Unreachable<C>>
@@ -42,6 +47,7 @@ type Find<C> = dyn Fn(&<C as RaftTypeConfig>::NodeId, &<C as RaftTypeConfig>::No
 pub struct RaftTransport<C: RaftTypeConfig, D> {
     find: Arc<Find<C>>,
     group: String,
+    refused: Arc<Mutex<RefusedEntries<C>>>,
     data: PhantomData<fn(D)>,
 }
 
@@ -70,7 +76,8 @@ impl<C: RaftTypeConfig, D> RaftTransport<C, D> {
             let transport = transport.upgrade().ok_or_else(|| Unreachable::new(&Ended))?;
             transport.peer_at(&addresses(id, node)).map_err(|error| Unreachable::new(&error))
         });
-        Self { find, group: String::new(), data: PhantomData }
+        let refused = Arc::new(Mutex::new(RefusedEntries::new()));
+        Self { find, group: String::new(), refused, data: PhantomData }
     }
 
     /// Names the Raft group, if several groups run on the same nodes. Serve that group with [`serve_group`](super::serve_group).
@@ -93,6 +100,7 @@ where
             find: Arc::clone(&self.find),
             peer: None,
             max_batch: usize::MAX,
+            refused: Arc::clone(&self.refused),
             data: PhantomData,
         }
     }
@@ -108,6 +116,7 @@ pub struct RaftPeer<C: RaftTypeConfig, D> {
     names: Names,
     /// The most entries in one call. It halves when a batch is too large, and grows by one with each full batch that succeeds.
     max_batch: usize,
+    refused: Arc<Mutex<RefusedEntries<C>>>,
     data: PhantomData<fn(D)>,
 }
 
@@ -190,6 +199,36 @@ impl<C: RaftTypeConfig, D> RaftPeer<C, D> {
     }
 }
 
+/// Calls a node, which has `within` to respond. The call does not wait for the application's calls.
+///
+/// openraft counts it as failed after `patience`. So this stops waiting for a connection before that, and says why there is
+/// none.
+fn call<A: DeserializeOwned + 'static>(
+    peer: &Peer,
+    name: &str,
+    request: &impl Serialize,
+    patience: Duration,
+    within: Duration,
+) -> Pin<Box<dyn Future<Output = Result<A, CallError>> + Send>> {
+    let (peer, call) = (peer.clone(), peer.call(name, request).within(within).reserved());
+    Box::pin(async move {
+        match timeout(patience * 3 / 4, peer.connect()).await {
+            Ok(Ok(())) => call.await,
+            Ok(Err(_)) => Err(CallError::ShuttingDown),
+            Err(_) => Err(CallError::NotConnected(peer.0.status().why_not_connected())),
+        }
+    })
+}
+
+/// Whether fewer entries might succeed. A link may also be too slow for all of them.
+fn needs_smaller_batch(error: &CallError) -> bool {
+    is_refusal(error) || matches!(error, CallError::DeadlinePassed)
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the local node has shut down")]
+struct Ended;
+
 #[derive(Debug, thiserror::Error)]
 #[error("the peer does not serve this Raft id and group, or runs another version of openraft")]
 struct NotServed;
@@ -208,6 +247,10 @@ where
         let peer = self.look_up().await?;
         let interval = option.hard_ttl();
         let offered = request.entries.len();
+        if offered == 0 {
+            let checked = self.refused.lock().check_heartbeat(&self.target, &request);
+            checked.map_err(|error| Unreachable::new(&error))?;
+        }
         let limit = if offered == 0 { interval } else { ENTRIES_TIMEOUT };
         loop {
             request.entries.truncate(self.max_batch);
@@ -217,11 +260,17 @@ where
             {
                 // The response names the last entry that was sent, so openraft offers the others again.
                 Ok(response) => {
+                    if sent > 0 && response.is_ok() {
+                        self.refused.lock().on_accepted(&self.target);
+                    }
                     self.max_batch += usize::from(response.is_ok() && sent < offered);
                     return Ok(response.map_err(Rejection::into_error));
                 }
                 Err(error) if sent > 1 && needs_smaller_batch(&error) => self.max_batch = sent / 2,
                 Err(error) => {
+                    if is_refusal(&error) {
+                        self.refused.lock().on_refused(&self.target, &request);
+                    }
                     return Err(self.rpc_error(
                         &error,
                         &request.vote,

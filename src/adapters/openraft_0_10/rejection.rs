@@ -1,8 +1,8 @@
 //! The response to a call that appends log entries. openraft leaves the encoding of that response to the network adapter.
 
-use openraft_0_10::RaftTypeConfig;
-use openraft_0_10::raft::{AppendError, ConflictHint};
-use openraft_0_10::type_config::alias::LogIdOf;
+use openraft::RaftTypeConfig;
+use openraft::raft::{AppendError, ConflictHint};
+use openraft::type_config::alias::LogIdOf;
 use serde::{Deserialize, Serialize};
 
 /// The last entry that the follower has accepted.

@@ -4,19 +4,19 @@ use std::cmp::Ordering;
 use std::io;
 use std::sync::Arc;
 
-use openraft_0_10::storage::RaftStateMachine;
-use openraft_0_10::type_config::alias::SnapshotMetaOf;
-use openraft_0_10::vote::RaftVote;
-use openraft_0_10::{Raft, RaftTypeConfig, Snapshot};
-use serde::{Deserialize, Deserializer, de};
+use openraft::storage::RaftStateMachine;
+use openraft::type_config::alias::SnapshotMetaOf;
+use openraft::vote::RaftVote;
+use openraft::{Raft, RaftTypeConfig, Snapshot};
 use tokio::io::{AsyncSeek, AsyncSeekExt, AsyncWrite};
 
 use super::Names;
 use super::rejection::Rejection;
-use crate::adapters::raft::snapshot::{Latest, TransferError, read_data, read_head, respond};
+use super::snapshot::{Latest, TransferError, read_data, read_head, respond};
 use crate::error::HandlerExists;
 use crate::messaging::rpc::call::handler::CallHandler;
 use crate::messaging::rpc::stream::ByteStream;
+use crate::peer::pipeline::table::{Entry, RequestKind};
 use crate::transport::ClusterTransport;
 
 /// Lets `raft` respond to the other nodes. Call it once, right after [`Raft::new`].
@@ -27,8 +27,7 @@ use crate::transport::ClusterTransport;
 /// The transport keeps `raft` alive until [`stop_serving`]. Shut down `raft` before the transport.
 ///
 /// # Errors
-/// [`HandlerExists`]: the transport already serves a `Raft` with this id, whether through this module or through the one for
-/// openraft 0.9.
+/// [`HandlerExists`]: the transport already serves a `Raft` with this id. If a node has several groups, use [`serve_group`].
 pub fn serve<C, S, F>(
     transport: &ClusterTransport,
     raft: &Raft<C, S>,
@@ -57,9 +56,6 @@ where
     S: RaftStateMachine<C, SnapshotData: AsyncWrite + AsyncSeek + Unpin>,
     F: Future<Output = io::Result<S::SnapshotData>> + Send + 'static,
 {
-    for name in Names::of_0_9(group, raft.node_id()) {
-        transport.on_call(&name, |_from, _: WrongVersion| async {})?;
-    }
     let names = Names::new(group, raft.node_id());
     macro_rules! forward {
         ($name:ident, $method:ident $(, $convert:expr)?) => {{
@@ -68,7 +64,7 @@ where
                 let raft = raft.clone();
                 async move { raft.$method(request).await$(.map($convert))? }
             });
-            crate::adapters::raft::serve(transport, &names.$name, handler)
+            serve_call(transport, &names.$name, handler)
         }};
     }
     forward!(append, append_entries, |result| result.map_err(Rejection::new))?;
@@ -94,10 +90,20 @@ pub fn stop_serving<C: RaftTypeConfig, S: RaftStateMachine<C>>(
     raft: &Raft<C, S>,
 ) {
     let Names { append, vote, pre_vote, transfer, snapshot } = Names::new(group, raft.node_id());
-    let refused = Names::of_0_9(group, raft.node_id());
-    for name in [append, vote, pre_vote, transfer, snapshot].iter().chain(&refused) {
+    for name in &[append, vote, pre_vote, transfer, snapshot] {
         transport.remove_call_and_stream_handlers(name);
     }
+}
+
+/// Sets the handler of one of Raft's calls. It only passes messages to Raft's own task, so busy handlers of the application do not
+/// delay it under `Runtime::Isolated`.
+fn serve_call(
+    transport: &ClusterTransport,
+    name: &str,
+    handler: CallHandler,
+) -> Result<(), HandlerExists> {
+    let entry = Entry::new(RequestKind::Call, Some(name), handler);
+    transport.handlers().calls.insert(name, Entry { runs_on_transport: true, ..entry })
 }
 
 /// Installs the stream's snapshot, unless this node knows a later leader. Returns this node's vote.
@@ -126,13 +132,4 @@ where
         Ok(response.map_err(io::Error::other)?.vote)
     };
     latest.run(installing).await
-}
-
-/// A request of openraft 0.9. Decoding it fails with the reason, which the sender logs.
-struct WrongVersion;
-
-impl<'de> Deserialize<'de> for WrongVersion {
-    fn deserialize<D: Deserializer<'de>>(_: D) -> Result<Self, D::Error> {
-        Err(de::Error::custom("the receiver runs openraft 0.10, and the sender 0.9"))
-    }
 }

@@ -417,7 +417,7 @@ fn timeout_in(headers: &HeaderMap) -> Option<Duration> {
     let count: u32 =
         str::from_utf8(digits).ok().filter(|digits| digits.len() <= 8)?.parse().ok()?;
     let unit = match unit {
-        b'H' => Duration::from_secs(3600),
+        b'H' => Duration::from_hours(1),
         b'M' => Duration::from_secs(60),
         b'S' => Duration::from_secs(1),
         b'm' => Duration::from_millis(1),

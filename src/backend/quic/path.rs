@@ -242,7 +242,7 @@ impl Path {
     /// Packets with so many bytes have left. Gossip goes first.
     pub(super) fn drain_gossip(&self, bytes: u64) {
         let rest = |waiting: u64| (waiting > 0).then(|| waiting.saturating_sub(bytes));
-        let _ = self.gossip_waiting.fetch_update(Relaxed, Relaxed, rest);
+        let _ = self.gossip_waiting.try_update(Relaxed, Relaxed, rest);
     }
 
     pub(super) fn is_gossip_waiting(&self) -> bool {
@@ -283,7 +283,7 @@ impl Path {
     /// Whether the next such packet ignores the congestion window.
     pub(super) fn take_exempt(&self) -> bool {
         self.closing.load(Relaxed)
-            || self.exempt.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+            || self.exempt.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
     }
 
     /// Returns how the packets leave that quinn has just made. `is_limited`: whether they exceed the congestion window.

@@ -220,8 +220,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 
 /// Like [`duration`], where no time at all has a meaning.
 pub(crate) fn duration_or_zero(text: &str) -> Result<Duration, String> {
-    let time =
-        Some(cli_support::duration(text)?).filter(|time| *time <= Duration::from_secs(86_400));
+    let time = Some(cli_support::duration(text)?).filter(|time| *time <= Duration::from_hours(24));
     time.ok_or_else(|| "it must be at most a day".into())
 }
 

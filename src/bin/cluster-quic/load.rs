@@ -295,7 +295,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_signal_ends_the_wait_for_acknowledgements() {
         let network = InProcessNetwork::new();
-        let config = Config::builder("sys").retention(Duration::from_secs(3600)).build();
+        let config = Config::builder("sys").retention(Duration::from_hours(1)).build();
         let node = ClusterTransport::in_process(config.unwrap(), &network, "a").unwrap();
         node.start(gossip_inbox::<String>(1).0, RecordingSink::new()).unwrap();
         let nobody = "akka.quic://sys@nobody:1".parse().unwrap();

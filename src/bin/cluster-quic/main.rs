@@ -163,7 +163,7 @@ fn completions(shell: Shell) -> Result<(), Failure> {
     // Generate into memory, because clap_complete panics if standard output is closed.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "cluster-quic", &mut script);
-    let mut script = String::from_utf8_lossy(&script).into_owned();
+    let mut script = String::from_utf8_lossy_owned(script);
     if shell == Shell::Bash {
         // clap_complete writes the hyphen of `cluster-quic` in two ways. Without this correction bash would
         // complete nothing after a subcommand (clap's issue 6421).

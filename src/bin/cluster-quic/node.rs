@@ -80,7 +80,7 @@ async fn watch(args: &NodeArgs, config: Config) -> Result<(), Failure> {
         }
     };
     let (joined, mut joins) = unbounded_channel();
-    let join = stay_joined(&node, Some(seeds).filter(|_| !args.join.is_empty()), joined);
+    let join = stay_joined(&node, (!args.join.is_empty()).then_some(seeds), joined);
     tokio::pin!(join);
     let mut tick = interval(LOOK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout};
 
 use crate::backend::{Backend, BackendLink, Flow, LocalPort, Route};
-use crate::connection::hello::{self, CloseOnDrop};
+use crate::connection::hello::{self, close_on_drop};
 use crate::connection::hub::Hub;
 use crate::error::AssociationError;
 use crate::node_state::NodeState;
@@ -126,7 +126,7 @@ async fn identify_from_several_ports<B: Backend>(
 }
 
 async fn ask(node: &NodeState, link: &impl BackendLink) -> Result<Found, AssociationError> {
-    let _open = CloseOnDrop::new(link);
+    let _open = close_on_drop(link);
     let (address, incarnation) =
         match hello::exchange(node, link, hello::plain(node, Address::any())).await {
             Ok((accepted, ..)) => (accepted.address, Some(accepted.instance.incarnation)),
@@ -145,7 +145,7 @@ fn named_in_refusal(error: &AssociationError) -> Option<Address> {
 
 /// Tells the node at `to` this node's address, and waits until it closes the link.
 pub(super) async fn respond(node: &NodeState, link: &impl BackendLink, to: Address) {
-    let _open = CloseOnDrop::new(link);
+    let _open = close_on_drop(link);
     let response = async {
         let _lane = hello::open_control(link, &Control::Accepted(hello::plain(node, to))).await;
         link.closed().await

@@ -24,7 +24,7 @@ use super::Driver;
 use crate::backend::{Backend, DynLink, Probe, Route};
 use crate::config::Tcp;
 use crate::connection::association::{Input, LinkId};
-use crate::connection::hello::{self, CloseOnDrop};
+use crate::connection::hello::{self, close_on_drop};
 use crate::error::AssociationError;
 use crate::telemetry::event::{Carrier, Event};
 
@@ -133,7 +133,7 @@ impl<B: Backend> Driver<B> {
                 return false;
             };
             // To the peer this is a dial that was cancelled before its hello, for which it waits `dial_timeout`.
-            let _open = CloseOnDrop::new(&link);
+            let _open = close_on_drop(&link);
             let limit = hub.node.config.dial_timeout * 3 / 4;
             let (end, gap) =
                 (Instant::now() + limit, TRIAL_PROBE_GAP.min(limit / (2 * TRIAL_ACKS as u32)));

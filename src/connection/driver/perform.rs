@@ -285,7 +285,7 @@ impl<B: Backend> Driver<B> {
 
     pub(super) fn say_down(&mut self, reason: AssociationError) {
         self.up = false;
-        self.down_since = Some(Instant::now()).filter(|_| reason != AssociationError::Idle);
+        self.down_since = (reason != AssociationError::Idle).then(Instant::now);
         say!(self.log, info, %reason, "peer down");
         // Before the event, because its subscribers may look at the status at once.
         self.note_status();

@@ -31,9 +31,7 @@ impl DepartedClients {
     /// Returns `false` if the list is full. No entry makes way early, because it may be all that prevents a duplicate tell.
     pub(crate) fn try_put(&self, address: &Address, resumption: Resumption) -> bool {
         let mut entries = self.entries.lock();
-        while entries.front().is_some_and(|oldest| oldest.since.elapsed() >= self.lifetime) {
-            entries.pop_front();
-        }
+        while entries.pop_front_if(|oldest| oldest.since.elapsed() >= self.lifetime).is_some() {}
         if entries.len() >= self.limit {
             return false;
         }

@@ -171,7 +171,7 @@ impl<A> Call<A> {
     }
 
     /// Does not wait for the application's calls, on either node.
-    #[cfg(any(feature = "openraft", feature = "openraft-0_10"))]
+    #[cfg(feature = "openraft-0_10")]
     pub(crate) fn reserved(mut self) -> Self {
         self.tier = Tier::Reserved;
         self

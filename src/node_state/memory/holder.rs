@@ -327,7 +327,7 @@ impl Charge {
         let Holder { account, held, need, .. } = &*self.holder;
         debug_assert!(*need != Need::Minimum, "a minimum has no share, and another counter");
         let take = |used: u64| (Some(used) <= threshold).then(|| used + more);
-        if account.usage.used.fetch_update(SeqCst, SeqCst, take).is_err() {
+        if account.usage.used.try_update(SeqCst, SeqCst, take).is_err() {
             account.denied.notify_one();
             return false;
         }

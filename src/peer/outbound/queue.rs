@@ -131,9 +131,7 @@ impl Queue {
     /// Notes that everything accepted so far was accepted before `now`. Keeps enough marks to tell which tells
     /// are `age` old.
     pub(super) fn mark(&mut self, now: Instant, age: Duration) {
-        while self.marks.front().is_some_and(|&(_, next)| next <= self.acked) {
-            self.marks.pop_front();
-        }
+        while self.marks.pop_front_if(|(_, next)| *next <= self.acked).is_some() {}
         // Of the marks that are at least `age` old, only the latest matters.
         while self.marks.get(1).is_some_and(|&(at, _)| now.saturating_duration_since(at) >= age) {
             self.marks.pop_front();

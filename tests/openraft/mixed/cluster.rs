@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_quic::bench_support::lane_of;
-use cluster_quic::openraft::RaftTransport;
+use cluster_quic::openraft_0_10::RaftTransport;
 use cluster_quic::simulation::Simulation;
 use cluster_quic::simulation::unstable::{Pipe, PipeId};
 use cluster_quic::{

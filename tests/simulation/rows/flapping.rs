@@ -33,8 +33,8 @@ fn row_06_a_flapping_link_is_dialled_by_the_backoff_and_leaves_no_tasks() {
         }
         let early = tasks[..60].iter().max().copied().unwrap_or(0);
         let late = tasks[240..].iter().max().copied().unwrap_or(0);
-        for n in 0..2 {
-            let life = world.nodes[n].life();
+        for (n, node) in world.nodes.iter().enumerate() {
+            let life = node.life();
             let (ups, failures) = (life.ups.len(), life.failures.len());
             println!("row 6: node {n}: {ups} associations, {failures} failed dials in 300 s");
             // Each failed dial or short association doubles the pause, up to `BACKOFF.1`. A pause lasts at least

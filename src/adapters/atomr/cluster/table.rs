@@ -13,7 +13,7 @@ use super::lease::Lease;
 use crate::wire::address::{Address, Incarnation};
 
 /// How long a process is remembered after its end, so that late gossip cannot bring it back.
-const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(3600);
+const TOMBSTONE_LIFETIME: Duration = Duration::from_hours(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Phase {

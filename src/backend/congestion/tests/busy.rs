@@ -96,8 +96,7 @@ fn rate_behind(others: impl Fn(u32) -> Duration) -> f64 {
                 control.wants_timestamp(now),
             ));
         }
-        while let Some(&(_, sent, stamped)) = in_flight.front().filter(|packet| packet.0 <= now) {
-            in_flight.pop_front();
+        while let Some((_, sent, stamped)) = in_flight.pop_front_if(|packet| packet.0 <= now) {
             if stamped {
                 let micros = (now - sent.at).as_micros() as i64;
                 control.on_echo(now, Measured { sent, micros, back: now });

@@ -24,7 +24,7 @@ impl Allowance {
 
     pub(super) fn take(&self, bytes: u64) -> bool {
         let rest = |left: u64| left.checked_sub(bytes);
-        let taken = self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest).is_ok();
+        let taken = self.left.try_update(Ordering::Relaxed, Ordering::Relaxed, rest).is_ok();
         if !taken && !self.warned.swap(true, Ordering::Relaxed) {
             tracing::warn!("qlog files have reached their total size limit; qlog is disabled");
         }

@@ -67,7 +67,7 @@ impl Split {
         let (datagrams, stride) = parts::split(all, size, datagram.into(), token, number);
         let per_call = socket.max_transmit_segments().clamp(1, MAX_BYTES / stride);
         let mut sends = datagrams.chunks(per_call * stride).map(|contents| {
-            let segment_size = Some(stride).filter(|_| contents.len() > stride);
+            let segment_size = (contents.len() > stride).then_some(stride);
             socket.try_send(&Transmit { contents, segment_size, ..transmit.clone() })
         });
         sends.next().transpose()?;

@@ -14,7 +14,7 @@ use crate::failure::{Failure, verdict};
 use crate::report::{Line, json};
 
 /// How long before a certificate expires the command recommends to renew it.
-const SOON: Duration = Duration::from_secs(7 * 86_400);
+const SOON: Duration = Duration::from_hours(7 * 24);
 
 #[derive(Serialize)]
 struct Output<'a> {

@@ -95,7 +95,7 @@ mod tests {
     use futures_util::FutureExt;
     use tokio::sync::Notify;
 
-    const LONG: Duration = Duration::from_secs(3600);
+    const LONG: Duration = Duration::from_hours(1);
 
     fn node(network: &InProcessNetwork, host: &str) -> ClusterTransport {
         let config = Config::builder("sys").retention(Duration::from_millis(100)).build();

@@ -145,7 +145,7 @@ impl Gossiping {
     pub(crate) async fn probe_members(self: Arc<Self>, members: impl Fn() -> Vec<Address>) {
         let mut tick = interval(EVERY);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        for turn in 0_usize.. {
+        for turn in 0..=usize::MAX {
             tick.tick().await;
             let members = members();
             self.peers.lock().probes.retain(|peer, _| members.contains(peer));

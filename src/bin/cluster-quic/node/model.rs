@@ -242,9 +242,7 @@ impl Gossip {
 
     /// Removes delays that are too old, and begins new columns until `now`.
     fn turn(&mut self, now: Instant) {
-        while self.recent.front().is_some_and(|(at, _)| now - *at > GOSSIP_OVER) {
-            self.recent.pop_front();
-        }
+        while self.recent.pop_front_if(|(at, _)| now - *at > GOSSIP_OVER).is_some() {}
         // Add at most as many columns as are kept, even after a long pause such as a suspended machine.
         for _ in 0..COLUMNS {
             if now < self.column_ends {

@@ -1,36 +1,47 @@
-//! Single RPCs, their errors, and peers with openraft 0.9.
+//! Single RPCs and their responses.
 
 use std::future::pending;
 use std::io;
+use std::time::Duration;
 
 use cluster_quic::ClusterTransport;
 use cluster_quic::openraft_0_10::{RaftPeer, RaftTransport, serve, serve_group, stop_serving};
-use openraft_0_10::entry::RaftEntry;
-use openraft_0_10::errors::{RPCError, ReplicationClosed, StreamingError};
-use openraft_0_10::raft::{AppendEntriesRequest, AppendError, VoteRequest};
-use openraft_0_10::testing::log_id;
-use openraft_0_10::type_config::alias::EntryOf;
-use openraft_0_10::{BasicNode, RaftNetworkFactory, RaftNetworkV2, Snapshot, Vote};
+use openraft::entry::RaftEntry;
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
+use openraft::network::RPCOption;
+use openraft::raft::{AppendEntriesRequest, AppendError, VoteRequest};
+use openraft::testing::log_id;
+use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2, Snapshot, Vote};
 
-use super::{Data, Raft010Node, Types, client, option, uplink};
-use crate::uplinks::Uplinks;
+use crate::cluster::{RaftNode, new_snapshot};
+use crate::store::{Entry, SnapshotData, TypeConfig, Write};
+use crate::uplinks::{RTT, Uplinks, uplink};
 
-type Client = RaftPeer<Types, Data>;
+pub(crate) type Client = RaftPeer<TypeConfig, SnapshotData>;
 
-async fn pair(world: &Uplinks) -> (ClusterTransport, Client, Raft010Node) {
-    let (from, to) =
-        (world.node(1, uplink()), Raft010Node::start(2, world.node(2, uplink())).await);
+pub(crate) fn option() -> RPCOption {
+    RPCOption::new(Duration::from_secs(1))
+}
+
+pub(crate) async fn client(from: &ClusterTransport, id: u64, to: &ClusterTransport) -> Client {
+    RaftTransport::new(from).new_client(id, &BasicNode::new(to.address())).await
+}
+
+async fn pair(world: &Uplinks) -> (ClusterTransport, Client, RaftNode) {
+    let (from, to) = (world.node(1, uplink()), RaftNode::start(2, world.node(2, uplink())).await);
     let client = client(&from, 2, &to.transport).await;
     (from, client, to)
 }
 
-fn vote(term: u64) -> VoteRequest<Types> {
+pub(crate) fn vote(term: u64) -> VoteRequest<TypeConfig> {
     VoteRequest::new(Vote::new(term, 1), None)
 }
 
-fn entries(sizes: &[usize]) -> AppendEntriesRequest<Types> {
+/// Entries of these sizes, from the beginning of the log.
+pub(crate) fn entries(sizes: &[usize]) -> AppendEntriesRequest<TypeConfig> {
     let entry = |(index, size): (u64, &usize)| {
-        EntryOf::<Types>::new_normal(log_id::<Types>(1, 1, index), "x".repeat(*size))
+        let write = Write { key: String::new(), value: "x".repeat(*size) };
+        Entry::new_normal(log_id::<TypeConfig>(1, 1, index), write)
     };
     let entries = (0..).zip(sizes).map(entry).collect();
     AppendEntriesRequest {
@@ -45,15 +56,19 @@ fn entries(sizes: &[usize]) -> AppendEntriesRequest<Types> {
 async fn snapshot(
     client: &mut Client,
     cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
-) -> Result<u64, StreamingError<Types>> {
-    let snapshot = Snapshot { meta: Default::default(), snapshot: Data::new(vec![0; 20_000_000]) };
+) -> Result<u64, StreamingError<TypeConfig>> {
+    let snapshot =
+        Snapshot { meta: Default::default(), snapshot: SnapshotData::new(vec![0; 20_000_000]) };
     let response =
         client.full_snapshot(Vote::new_committed(1, 1), snapshot, cancel, option()).await;
     Ok(response?.vote.leader_id.term)
 }
 
 #[track_caller]
-fn assert_unreachable<T: std::fmt::Debug>(result: Result<T, impl ToString>, reason: &str) {
+pub(crate) fn assert_unreachable<T: std::fmt::Debug>(
+    result: Result<T, impl ToString>,
+    reason: &str,
+) {
     let text = result.unwrap_err().to_string();
     assert!(text.contains("Unreachable") && text.contains(reason), "{text}");
 }
@@ -68,7 +83,7 @@ async fn a_vote_binds_the_receiver_and_a_pre_vote_does_not() {
     assert!(!client.pre_vote(vote(4), option()).await.unwrap().vote_granted);
     let response = client.append_entries(entries(&[1]), option()).await.unwrap();
     assert_eq!(response, Err(AppendError::HigherVote(vote(5).vote)));
-    let refused = tokio::time::timeout(5 * super::RTT, snapshot(&mut client, pending())).await;
+    let refused = tokio::time::timeout(5 * RTT, snapshot(&mut client, pending())).await;
     assert_eq!(refused.expect("refused before the data"), Ok(5));
 }
 
@@ -77,8 +92,8 @@ async fn an_oversized_batch_is_split() {
     let world = Uplinks::new();
     let (_from, mut client, to) = pair(&world).await;
     let response = client.append_entries(entries(&[1, 1, 9 << 20, 9 << 20]), option()).await;
-    assert_eq!(response, Ok(Ok(Some(log_id::<Types>(1, 1, 1)))));
-    assert_eq!(to.store.lock().log.len(), 2);
+    assert_eq!(response, Ok(Ok(Some(log_id::<TypeConfig>(1, 1, 1)))));
+    to.raft.wait(None).log_index(Some(1), "two entries").await.unwrap();
     assert_unreachable(
         client.append_entries(entries(&[17 << 20]), option()).await,
         "exceeds the limit",
@@ -91,7 +106,7 @@ async fn a_conflict_arrives_with_its_hint() {
     let (_from, mut client, to) = pair(&world).await;
     client.append_entries(entries(&[1, 1]), option()).await.unwrap().unwrap();
     let ahead =
-        AppendEntriesRequest { prev_log_id: Some(log_id::<Types>(1, 1, 9)), ..entries(&[]) };
+        AppendEntriesRequest { prev_log_id: Some(log_id::<TypeConfig>(1, 1, 9)), ..entries(&[]) };
     let expected = to.raft.append_entries(ahead.clone()).await.unwrap();
     assert!(matches!(expected, Err(AppendError::Conflict { hint: Some(_), .. })), "{expected:?}");
     assert_eq!(client.append_entries(ahead, option()).await, Ok(expected));
@@ -124,44 +139,11 @@ async fn errors_name_their_cause() {
 async fn only_the_named_id_and_group_respond() {
     let world = Uplinks::new();
     let (from, _, to) = pair(&world).await;
-    let mut network = RaftTransport::<Types, Data>::new(&from).group("orders");
+    let mut network = RaftTransport::<TypeConfig, SnapshotData>::new(&from).group("orders");
     let node = BasicNode::new(to.transport.address());
     let mut ask = async |id| network.new_client(id, &node).await.vote(vote(1), option()).await;
     assert_unreachable(ask(2).await, "does not serve");
-    serve_group(&to.transport, "orders", &to.raft, || async { Ok(Data::default()) }).unwrap();
+    serve_group(&to.transport, "orders", &to.raft, new_snapshot).unwrap();
     assert_unreachable(ask(3).await, "does not serve");
     assert!(ask(2).await.unwrap().vote_granted);
-}
-
-#[tokio::test(start_paused = true)]
-async fn versions_refuse_each_other_and_say_why() {
-    use openraft::network::{RPCOption, RaftNetwork as _, RaftNetworkFactory as _};
-
-    let world = Uplinks::new();
-    let old = crate::cluster::RaftNode::start(1, world.node(1, uplink())).await;
-    let new = Raft010Node::start(2, world.node(2, uplink())).await;
-    let mut to_old = client(&new.transport, 1, &old.transport).await;
-    let reason = "another version of openraft";
-    assert_unreachable(to_old.vote(vote(1), option()).await, reason);
-    assert_unreachable(to_old.append_entries(entries(&[1]), option()).await, reason);
-    assert_unreachable(snapshot(&mut to_old, pending()).await, reason);
-
-    let mut network =
-        cluster_quic::openraft::RaftTransport::<crate::TypeConfig>::new(&old.transport);
-    let mut to_new =
-        network.new_client(2, &openraft::BasicNode::new(new.transport.address())).await;
-    let (vote, option) = (openraft::Vote::new_committed(1, 1), RPCOption::new(option().hard_ttl()));
-    let reason = "the receiver runs openraft 0.10, and the sender 0.9";
-    assert_unreachable(
-        to_new.vote(openraft::raft::VoteRequest::new(vote, None), option.clone()).await,
-        reason,
-    );
-    let heartbeat = openraft::raft::AppendEntriesRequest {
-        vote,
-        prev_log_id: None,
-        entries: Vec::new(),
-        leader_commit: None,
-    };
-    assert_unreachable(to_new.append_entries(heartbeat, option).await, reason);
-    assert_eq!((old.raft.metrics().borrow().current_term, new.metrics().current_term), (0, 0));
 }

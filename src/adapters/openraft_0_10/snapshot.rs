@@ -1,7 +1,7 @@
 //! The byte stream that carries a snapshot.
 //!
 //! It begins with a head, after its length in four bytes. The snapshot follows, up to the end of the stream. The
-//! follower sends one response. Each adapter has its own types for the head and the response.
+//! follower sends one response.
 
 use std::io;
 use std::pin::pin;
@@ -22,14 +22,14 @@ const PART: usize = 256 << 10;
 const MAX_HEAD: u32 = 1 << 20;
 
 /// Why a transfer failed.
-pub(crate) enum TransferError {
+pub(super) enum TransferError {
     /// This node cannot read or write the snapshot.
     Storage(io::Error),
     Stream(io::Error),
 }
 
 /// Sends a snapshot, and waits for the follower's response.
-pub(crate) async fn send<A: DeserializeOwned>(
+pub(super) async fn send<A: DeserializeOwned>(
     stream: ByteStream,
     head: &impl Serialize,
     data: impl AsyncRead + AsyncSeek + Unpin,
@@ -74,7 +74,7 @@ async fn write(
     Ok(())
 }
 
-pub(crate) async fn read_head<H: DeserializeOwned>(stream: &mut ByteStream) -> io::Result<H> {
+pub(super) async fn read_head<H: DeserializeOwned>(stream: &mut ByteStream) -> io::Result<H> {
     let len = stream.read_u32().await?;
     if len > MAX_HEAD {
         return Err(io::Error::other("the snapshot header is too long"));
@@ -85,7 +85,7 @@ pub(crate) async fn read_head<H: DeserializeOwned>(stream: &mut ByteStream) -> i
 }
 
 /// Copies the rest of the stream into `data`, and shuts `data` down.
-pub(crate) async fn read_data(
+pub(super) async fn read_data(
     stream: &mut ByteStream,
     data: &mut (impl AsyncWrite + Unpin),
 ) -> Result<(), TransferError> {
@@ -97,7 +97,7 @@ pub(crate) async fn read_data(
     data.shutdown().await.map_err(TransferError::Storage)
 }
 
-pub(crate) async fn respond(mut stream: ByteStream, response: &impl Serialize) -> io::Result<()> {
+pub(super) async fn respond(mut stream: ByteStream, response: &impl Serialize) -> io::Result<()> {
     stream.write_all(&encode(response)?).await?;
     stream.shutdown().await
 }
@@ -110,13 +110,13 @@ fn encode(value: &impl Serialize) -> io::Result<BytesMut> {
 
 /// Admits one snapshot at a time. A new one cancels the one before, which is from an earlier leader or attempt.
 #[derive(Default)]
-pub(crate) struct Latest {
+pub(super) struct Latest {
     newer: Notify,
     one: Mutex<()>,
 }
 
 impl Latest {
-    pub(crate) async fn run<T>(
+    pub(super) async fn run<T>(
         &self,
         install: impl Future<Output = io::Result<T>>,
     ) -> io::Result<T> {
