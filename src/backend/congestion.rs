@@ -329,9 +329,12 @@ impl LowDelay {
         if rate >= max {
             self.growth = Growth::Steps(1.0);
         }
-        // On a longer path, a large step would build a long queue before the flow learns of it.
-        let may_search = self.delays.near && !self.delays.competition.is_present;
-        let least_step = if may_search { self.search.least_step(rate) } else { 0.0 };
+        let least_step = match (self.delays.competition.is_present, self.delays.near) {
+            (true, _) => 0.0,
+            (false, true) => self.search.least_step(rate),
+            // On a longer path, each large step would build a long queue before the flow learns of it.
+            (false, false) => self.search.step_after_early_end(rate),
+        };
         if let Some(more) = self.growth.on_ack(acked, rate, rtt, &self.delays, least_step) {
             self.pacer.set_rate(now, (rate + more.min(rate)).min(max));
         }
@@ -398,7 +401,10 @@ impl LowDelay {
         }
         if decrease.was_needed(self.growth == Growth::Startup) {
             self.has_filled_link = true;
-            self.search.on_congestion();
+            self.search.on_decrease();
+            if self.growth == Growth::Startup {
+                self.search.on_startup_ended(decrease.arriving());
+            }
             self.growth = Growth::from_step(decrease.recovery_step(), pacing_rate, &self.delays);
         } else {
             self.pacer.set_rate(now, decrease.arriving().max(least));
@@ -418,7 +424,7 @@ impl LowDelay {
         self.pacer.set_rate(now, lower.min(self.pacer.rate()));
         (self.growth, self.decrease, self.lowered) = (growth, None, now);
         self.slow_start = SlowStart::Over;
-        self.search.on_congestion();
+        self.search.on_decrease();
         self.delays.interrupt(now);
         self.losses = Losses::default();
     }

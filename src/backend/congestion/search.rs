@@ -12,6 +12,10 @@ use super::thresholds::TOLERANCE;
 /// leaves the link empty for a shorter time, after it has drained its first queue.
 const DISPERSED_PART: f64 = 0.75;
 
+/// A flow that is alone meets its queue again within a few percent of the rate that has arrived. If it grows by this factor without
+/// one, other flows have left.
+const OUTGROWN: f64 = 1.1;
+
 #[derive(Debug, Clone)]
 pub(super) struct Search {
     /// The least step on an empty link, as a part of the rate.
@@ -20,25 +24,37 @@ pub(super) struct Search {
     empty_for: f64,
     /// For how many seconds in all packets have waited in a queue. A flow that is alone drains its own queue at once.
     queued_for: f64,
+    /// The rate that was arriving when the startup ended, until the next decrease.
+    first_share: Option<f64>,
 }
 
 impl Search {
     pub(super) fn new() -> Self {
-        Self { step_part: STARTUP, empty_for: 0.0, queued_for: 0.0 }
+        Self { step_part: STARTUP, empty_for: 0.0, queued_for: 0.0, first_share: None }
     }
 
     /// A packet that left `passed` seconds after the last measured one has waited in a `queue`.
     pub(super) fn on_sample(&mut self, queue: f64, passed: f64) {
         if queue > TOLERANCE {
             self.queued_for += passed;
-            self.on_congestion();
+            self.on_queue();
         } else {
             // One packet after a gap does not show that the link has been empty meanwhile.
             self.empty_for += passed.min(FALLING);
         }
     }
 
-    pub(super) fn on_congestion(&mut self) {
+    /// A queue has ended the startup. The flow's packets were `arriving` at this rate.
+    pub(super) fn on_startup_ended(&mut self, arriving: f64) {
+        self.first_share = Some(arriving);
+    }
+
+    pub(super) fn on_decrease(&mut self) {
+        self.first_share = None;
+        self.on_queue();
+    }
+
+    fn on_queue(&mut self) {
         if self.is_link_empty() {
             self.step_part /= 2.0;
         }
@@ -48,6 +64,12 @@ impl Search {
     pub(super) fn least_step(&self, rate: f64) -> f64 {
         let was_shared = self.queued_for > FALLING;
         if was_shared && self.is_link_empty() { self.step_part * rate } else { 0.0 }
+    }
+
+    /// The least step on a longer path, where the flow searches only once: if other flows have ended its startup early.
+    pub(super) fn step_after_early_end(&self, rate: f64) -> f64 {
+        let has_outgrown = self.first_share.is_some_and(|share| rate > OUTGROWN * share);
+        if has_outgrown && self.is_link_empty() { self.step_part * rate } else { 0.0 }
     }
 
     /// Whether no crowd is left. That is certain sooner after a burst of short transfers than after a lasting queue.
@@ -73,5 +95,16 @@ mod tests {
             search.least_step(800.0)
         });
         assert_eq!(steps, [0.0, 600.0, 600.0, 0.0, 0.0, 300.0]);
+    }
+
+    #[test]
+    fn steps_are_large_once_the_flow_has_outgrown_its_first_share() {
+        let mut search = Search::new();
+        search.on_startup_ended(800.0);
+        (0..20).for_each(|_| search.on_sample(0.0, 0.005));
+        assert_eq!([840.0, 1000.0].map(|rate| search.step_after_early_end(rate)), [0.0, 750.0]);
+        search.on_decrease();
+        (0..20).for_each(|_| search.on_sample(0.0, 0.005));
+        assert_eq!(search.step_after_early_end(1000.0), 0.0);
     }
 }
