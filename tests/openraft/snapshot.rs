@@ -61,20 +61,48 @@ struct Outcome {
     elections: u64,
 }
 
-/// Two of three members have a large state. The third one comes late, and gets the state as a snapshot. It is a
-/// voter: without heartbeats it asks for votes, and then the leader steps down.
-///
-/// `start` starts a node with a network that notes what it sends.
-async fn a_member_comes_late(
-    megabytes: usize,
-    start: impl AsyncFn(u64, ClusterTransport, State, Arc<Mutex<Sent>>) -> RaftNode,
-) -> Outcome {
+/// Starts a node whose network notes what it sends.
+trait Start: AsyncFn(u64, ClusterTransport, Log, State, Arc<Mutex<Sent>>) -> RaftNode {}
+
+impl<F: AsyncFn(u64, ClusterTransport, Log, State, Arc<Mutex<Sent>>) -> RaftNode> Start for F {}
+
+async fn with_adapter(
+    id: u64,
+    transport: ClusterTransport,
+    log: Log,
+    state: State,
+    sent: Arc<Mutex<Sent>>,
+) -> RaftNode {
+    let network = Noted { network: RaftTransport::new(&transport), to: id, sent };
+    RaftNode::with(id, transport, network, config(), log, state).await
+}
+
+/// With a network in which heartbeats wait for a snapshot.
+async fn with_one_ordered_stream(
+    id: u64,
+    transport: ClusterTransport,
+    log: Log,
+    state: State,
+    sent: Arc<Mutex<Sent>>,
+) -> RaftNode {
+    let waiting = Waiting::default();
+    let network = Ordered { transport: transport.clone(), waiting: waiting.clone() };
+    let network = Noted { network, to: id, sent };
+    let node = RaftNode::with(id, transport, network, config(), log, state).await;
+    ordered::serve(&node.transport, node.raft.clone(), waiting);
+    node
+}
+
+/// Two of three members have a large state. The third one comes late, and gets the state as a snapshot.
+async fn a_member_comes_late(megabytes: usize, start: impl Start) -> Outcome {
     let world = Uplinks::new();
     let sent = Arc::<Mutex<Sent>>::default();
     let mut nodes = Vec::new();
     for id in [1, 2] {
         let state = filled(megabytes).await;
-        nodes.push(start(id, world.node(id, uplink()), state, Arc::clone(&sent)).await);
+        nodes.push(
+            start(id, world.node(id, uplink()), Log::default(), state, Arc::clone(&sent)).await,
+        );
     }
     let late = world.node(3, uplink());
     let members = nodes.iter().map(RaftNode::member).chain([RaftNode::member_at(3, &late)]);
@@ -87,7 +115,7 @@ async fn a_member_comes_late(
     *sent.lock().unwrap() = Sent::default();
 
     let begin = Instant::now();
-    let late = start(3, late, State::default(), Arc::clone(&sent)).await;
+    let late = start(3, late, Log::default(), State::default(), Arc::clone(&sent)).await;
     let written = Arc::new(AtomicU64::new(0));
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {
@@ -141,11 +169,7 @@ impl Outcome {
 
 #[tokio::test(start_paused = true)]
 async fn a_large_snapshot_causes_no_election() {
-    let outcome = a_member_comes_late(megabytes(), async |id, transport, state, sent| {
-        let network = Noted { network: RaftTransport::new(&transport), to: id, sent };
-        RaftNode::with(id, transport, network, config(), Log::default(), state).await
-    });
-    let outcome = outcome.await;
+    let outcome = a_member_comes_late(megabytes(), with_adapter).await;
     println!("{outcome}");
     assert!(outcome.took.is_some(), "the snapshot arrives");
     assert_eq!((outcome.votes, outcome.elections), (0, 0), "nobody asks for votes");
@@ -153,18 +177,16 @@ async fn a_large_snapshot_causes_no_election() {
     assert!(p99 <= RTT + Duration::from_millis(20), "a round trip of {p99:?}");
 }
 
+/// Returns how many votes were requested during the snapshot, and by how much the term has risen.
+///
 /// No client writes meanwhile, so only heartbeats tell the follower that its leader is alive.
-#[tokio::test(start_paused = true)]
-async fn a_follower_that_was_away_gets_a_snapshot_and_keeps_its_leader() {
+async fn a_follower_comes_back(start: impl Start) -> (usize, u64) {
     let world = Uplinks::new();
     let sent = Arc::<Mutex<Sent>>::default();
     let logs: [Log; 3] = Default::default();
     let start = async |id: u64| {
-        let transport = world.node(id, uplink());
-        let network = RaftTransport::new(&transport);
-        let network = Noted { network, to: id, sent: Arc::clone(&sent) };
         let log = logs[id as usize - 1].clone();
-        RaftNode::with(id, transport, network, config(), log, State::default()).await
+        start(id, world.node(id, uplink()), log, State::default(), Arc::clone(&sent)).await
     };
     let mut nodes = vec![start(1).await, start(2).await, start(3).await];
     found(&nodes).await;
@@ -175,8 +197,8 @@ async fn a_follower_that_was_away_gets_a_snapshot_and_keeps_its_leader() {
     away.knows("color", "red").await;
     let id = away.id;
     away.kill().await;
-    for n in 0..20 {
-        leader.write(&format!("filling-{n}"), &"x".repeat(1_000_000)).await;
+    for n in 0..200 {
+        leader.write(&format!("filling-{n}"), &"x".repeat(100_000)).await;
     }
     leader.snapshot_only().await;
     // Long enough for the leader to try more and more rarely.
@@ -185,29 +207,40 @@ async fn a_follower_that_was_away_gets_a_snapshot_and_keeps_its_leader() {
     sent.lock().unwrap().votes = 0;
 
     let back = start(id).await;
-    back.raft.wait(Some(LIMIT)).metrics(|now| now.snapshot.is_some(), "a snapshot").await.unwrap();
-    assert_eq!(sent.lock().unwrap().votes, 0, "nobody asks for votes");
-    assert_eq!(leader.metrics().current_term, term, "no election");
+    let waiting = back.raft.wait(Some(LIMIT));
+    waiting
+        .metrics(|now| now.snapshot.is_some() || now.current_term > term, "a snapshot")
+        .await
+        .unwrap();
+    let votes = sent.lock().unwrap().votes;
+    (votes, back.metrics().current_term - term)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_was_away_gets_a_snapshot_and_keeps_its_leader() {
+    assert_eq!(a_follower_comes_back(with_adapter).await, (0, 0));
 }
 
 /// openraft sends it again, over the next connection.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_survives_a_broken_connection() {
     let late = std::sync::OnceLock::new();
-    let outcome = a_member_comes_late(40, async |id, transport, state, sent| {
-        let network = Noted { network: RaftTransport::new(&transport), to: id, sent };
-        let node = RaftNode::with(id, transport, network, config(), Log::default(), state).await;
-        if node.id == 3 {
-            let transport = late.get_or_init(|| node.transport.clone()).clone();
-            tokio::spawn(async move {
-                sleep(Duration::from_secs(1)).await;
-                for peer in transport.peers() {
-                    transport.peer(&peer.address).unwrap().disconnect();
-                }
-            });
-        }
-        node
-    });
+    let outcome = a_member_comes_late(
+        40,
+        async |id, transport: ClusterTransport, log: Log, state: State, sent: Arc<Mutex<Sent>>| {
+            let node = with_adapter(id, transport, log, state, sent).await;
+            if node.id == 3 {
+                let transport = late.get_or_init(|| node.transport.clone()).clone();
+                tokio::spawn(async move {
+                    sleep(Duration::from_secs(1)).await;
+                    for peer in transport.peers() {
+                        transport.peer(&peer.address).unwrap().disconnect();
+                    }
+                });
+            }
+            node
+        },
+    );
     let outcome = outcome.await;
     println!("{outcome}");
     outcome.took.expect("the snapshot arrives");
@@ -217,18 +250,11 @@ async fn a_snapshot_survives_a_broken_connection() {
     assert_eq!((outcome.votes, outcome.elections), (0, 0), "nobody asks for votes");
 }
 
-/// The same with a network in which heartbeats wait for the snapshot.
+/// Shows that the tests above can fail.
 #[tokio::test(start_paused = true)]
-async fn over_one_ordered_stream_it_causes_elections() {
-    let outcome = a_member_comes_late(megabytes() / 4, async |id, transport, state, sent| {
-        let waiting = Waiting::default();
-        let network = Ordered { transport: transport.clone(), waiting: waiting.clone() };
-        let network = Noted { network, to: id, sent };
-        let node = RaftNode::with(id, transport, network, config(), Log::default(), state).await;
-        ordered::serve(&node.transport, node.raft.clone(), waiting);
-        node
-    });
-    let outcome = outcome.await;
-    println!("{outcome}");
-    assert!(outcome.elections > 0, "{outcome}");
+async fn over_one_ordered_stream_it_delays_heartbeats_and_causes_elections() {
+    let outcome = a_member_comes_late(megabytes() / 4, with_one_ordered_stream).await;
+    assert!(outcome.heartbeat(50) > RTT + Duration::from_millis(20), "{outcome}");
+    let (votes, elections) = a_follower_comes_back(with_one_ordered_stream).await;
+    assert!(elections > 0, "{votes} votes, {elections} elections");
 }
