@@ -30,7 +30,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const READ: Method<usize, ByteBuf> = Method::new("read");
 /// Each sends so many items of a length, and then stays open.
 const WATCH: Feed<(usize, usize), ByteBuf> = Feed::new("watch");
-const SESSION: Duplex<(usize, usize), (), ByteBuf> = Duplex::new("session");
+const SESSION: Duplex<(usize, usize), ByteBuf, ByteBuf> = Duplex::new("session");
 
 macro_rules! in_child {
     ($($test:ident: $case:ident,)*) => {$(
@@ -279,7 +279,14 @@ async fn load_that_does_not_fit(seed: u64) {
                 let open: Box<dyn Send> = match kind {
                     Kind::Reads => Box::new(READ.call(&client, &to, &len).await),
                     Kind::Subscriptions => Box::new(WATCH.subscribe(&client, &to, &(8, len)).await),
-                    Kind::Sessions => Box::new(SESSION.open(&client, &to, &(8, len)).await),
+                    Kind::Sessions => {
+                        let mut session = SESSION.open(&client, &to, &(8, len)).await;
+                        if let Ok((requests, _)) = &mut session {
+                            // The server has reserved the stream's first window, and counts it even while it is empty.
+                            let _ = requests.send(&vec![0; 15 * KIB].into()).await;
+                        }
+                        Box::new(session)
+                    }
                     Kind::Downloads => {
                         let mut client = TestClient::new(Channel::new(&client, &to));
                         let request = Message { repeats: true, ..Message::new(0, &[len as u64]) };
