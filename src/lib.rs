@@ -176,8 +176,6 @@ pub mod certs {
 /// * [`Event::TellsLost`] counts tells that were accepted for sending and then lost.
 ///   [`on_dead_letter`](ClusterTransport::on_dead_letter) returns those tells to you, unless their handler ran and failed.
 pub mod errors {
-    #[allow(deprecated)]
-    pub use crate::error::AlreadyStarted;
     pub use crate::error::{
         AssociationError, BindError, BudgetScope, CallError, ConfigError, ConnectError,
         ContextTooLarge, Cycle, FlushError, HandlerExists, Limit, PeerError, SendError,

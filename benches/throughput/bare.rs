@@ -149,7 +149,8 @@ pub(crate) fn endpoint(ca: &DevCa) -> Result<Endpoint> {
     let config = Config::builder("bare").congestion(Congestion::Cubic).build()?;
     let socket = bench_support::open_socket(&config)?;
     let port = socket.local_addr()?.port();
-    let parts = bench_support::parts(&config, &identity(ca)?, port, None)?;
+    let mut parts = bench_support::parts(&config, &identity(ca)?, port, None)?;
+    bench_support::use_quic_flow_control(&mut parts, &config);
     let runtime = Arc::new(TokioRuntime);
     let mut endpoint = Endpoint::new(parts.settings, Some(parts.server), socket, runtime)?;
     endpoint.set_default_client_config(parts.client);

@@ -307,8 +307,6 @@ impl Swim {
     ///
     /// The list has the members that its sender knows. If all seeds have just restarted, they know only each other at first, and
     /// the other members follow within seconds, as they find the seeds again. So do not take it for the whole cluster.
-    ///
-    /// A node up to 0.1.3 sends only as many members as fit into one packet, and the others follow within a minute.
     pub async fn joined(&self) -> bool {
         coop::consume_budget().await;
         let has_joined = |view: &View| {

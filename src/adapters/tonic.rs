@@ -29,15 +29,15 @@
 //! `docs/tonic.md` has the steps, the status codes, and what differs from tonic's transport.
 
 // An RPC whose request is complete at once travels as a call, and any other as a typed stream. If the response to a call is not
-// complete at once, its rest follows on a stream of its own. For a client on 0.1.4 it is parked, and the client subscribes to it.
+// complete at once, its rest follows on a stream of its own.
 //
 // * `channel` and `server` are the two ends, and `endpoint` finds the server behind a URL.
 // * `parts` turns a body into the parts that are sent, and `response` turns those that a client receives into a body.
-// * `claim` subscribes to a parked response, or releases it.
+// * `calling` and `rest` receive such a stream.
 // * `turn` keeps a busy stream from holding its thread.
 
+mod calling;
 mod channel;
-mod claim;
 mod codes;
 mod endpoint;
 mod parts;

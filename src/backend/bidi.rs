@@ -91,10 +91,10 @@ pub(crate) trait StreamMonitor: Send + Sync {
     /// whether or not anybody has polled them.
     fn ends(self: Arc<Self>) -> Waiting<Ends>;
 
-    /// Waits until nothing more can be sent. If the peer does not announce its stop, that may last until the stream [ends](Self::ends).
+    /// Waits until nothing more can be sent.
     fn sending_ended(self: Arc<Self>) -> Waiting<()>;
 
-    /// Waits until nothing more will arrive. Only for a peer with a flow stream.
+    /// Waits until nothing more will arrive.
     fn receiving_ended(self: Arc<Self>) -> Waiting<()>;
 
     /// Charges all unread bytes from now on, because nobody holds a reservation for the stream's first window.

@@ -22,7 +22,7 @@ use crate::node_state::memory::PeerMemory;
 use crate::telemetry::stats::{ConnectionInfo, LinkStats};
 use crate::util::sync::{Mutex, MutexGuard};
 use crate::wire::address::Address;
-use crate::wire::control::{Codes, Greeting};
+use crate::wire::control::Greeting;
 use crate::wire::lane::{Lane, MAX_STREAMS};
 
 mod bidi;
@@ -387,10 +387,6 @@ impl BackendLink for InProcessLink {
         bidi::monitor(send, receive)
     }
 
-    fn has_flow_stream(&self) -> bool {
-        true
-    }
-
     /// Does nothing: a stream takes no memory before it is opened, and the caller limits how many it opens.
     fn permit_bidi(&self, _: u32) {}
 
@@ -428,7 +424,7 @@ impl BackendLink for InProcessLink {
 
 impl DynLink for InProcessLink {
     fn close(&self, reason: &AssociationError) {
-        let (code, text) = to_wire(reason, Codes::Numbers);
+        let (code, text) = to_wire(reason);
         let theirs = from_wire(code.into(), &text);
         let mut reasons = [theirs.clone(), theirs];
         reasons[self.0.side] = reason.clone();

@@ -27,7 +27,7 @@ use crate::node_state::memory::PeerMemory;
 use crate::telemetry::event::Carrier;
 use crate::telemetry::stats::{ConnectionInfo, LinkStats};
 use crate::wire::address::Address;
-use crate::wire::control::{Codes, Greeting};
+use crate::wire::control::Greeting;
 use crate::wire::lane::Lane;
 pub(crate) use bidi::{BidiError, Ends, ReceiveHalf, SendHalf, StreamMonitor, Traffic, Waiting};
 
@@ -136,9 +136,6 @@ pub(crate) trait BackendLink: DynLink + Clone + Send + Sync + 'static {
     /// Returns a monitor for the byte stream with these halves.
     fn monitor(&self, send: &Self::SendHalf, receive: &Self::ReceiveHalf)
     -> Arc<dyn StreamMonitor>;
-
-    /// Whether both sides have a flow stream, or an equivalent: credits, and verdicts on byte streams. Nodes of 0.1.0 do not.
-    fn has_flow_stream(&self) -> bool;
 
     /// Lets the peer have `streams` bidirectional streams open at a time. At first it may have one.
     fn permit_bidi(&self, streams: u32);
@@ -318,7 +315,7 @@ const SUPERSEDED: &str =
     "another connection replaces this one, or its `attempt` was not greater than the last";
 
 /// The error code and text that tell the peer why this node closes a link.
-pub(crate) fn to_wire(reason: &AssociationError, codes: Codes) -> (u32, String) {
+pub(crate) fn to_wire(reason: &AssociationError) -> (u32, String) {
     use AssociationError as E;
     match reason {
         E::Goodbye | E::ShuttingDown => (0, String::new()),
@@ -354,16 +351,13 @@ pub(crate) fn to_wire(reason: &AssociationError, codes: Codes) -> (u32, String) 
         E::Certificate(CertificateFailure {
             problem: CertificateProblem::WrongSecret | CertificateProblem::SecretWithdrawn,
             ..
-        }) => match codes {
-            Codes::Numbers => (18, "your certificate's cluster secret is no longer trusted".into()),
-            Codes::Sentences => (14, WRONG_SECRET.into()),
-        },
+        }) => (18, "your certificate's cluster secret is no longer trusted".into()),
         E::Certificate(_) => (14, String::new()),
         other => (11, other.to_string()),
     }
 }
 
-/// What a node of 0.1.4 writes and reads with code 14, in place of code 18.
+/// Before the hellos, a peer may send this with code 14, in place of code 18.
 const WRONG_SECRET: &str = "wrong cluster secret";
 
 /// The reason for which the peer closed a link, from its error code and text.
@@ -421,13 +415,13 @@ mod tests {
     #[test]
     fn a_node_learns_that_the_peer_knows_a_newer_incarnation() {
         let stale = AssociationError::Stale { claimed: Incarnation(4), known: Incarnation(7) };
-        let (code, text) = to_wire(&stale, Codes::Numbers);
+        let (code, text) = to_wire(&stale);
         assert_eq!(code, 9);
         let heard = from_wire(code.into(), &text);
         assert_eq!((heard.kind(), heard.is_misconfiguration()), ("outdated", true));
         let told = "the peer knows a newer incarnation of this node: incarnation #4 is older than \
                     the known #7";
         assert_eq!(heard.to_string(), told);
-        assert_eq!(to_wire(&heard, Codes::Numbers), (code, text));
+        assert_eq!(to_wire(&heard), (code, text));
     }
 }

@@ -29,7 +29,6 @@ mod socket;
 mod tasks;
 mod timestamps;
 mod tls;
-mod windows;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -41,7 +40,7 @@ use quinn::{
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
-use crate::backend::{Backend, BackendLink, DynLink, Incoming, LocalPort, Route};
+use crate::backend::{Backend, Incoming, LocalPort, Route};
 use crate::config::{Config, Tcp};
 use crate::error::{AssociationError, BindError};
 use crate::identity::{Identity, ShownBy};
@@ -57,14 +56,13 @@ use link::{QuicLink, canonical};
 use over_tcp::{OverTcp, TcpIncoming, carrier_of};
 use path::Port;
 use resolver::Resolver;
-pub use settings::open_socket;
 use settings::{bind_socket, endpoint_config, transport_config};
+pub use settings::{open_socket, use_quic_flow_control};
 #[cfg(feature = "custom-socket")]
 pub(crate) use socket::SpareSocket;
 use socket::tcp::{Listener, Tunnel};
 use socket::{OpenSpare, Ports, Rejections, wrap_socket};
 use tasks::Tasks;
-use windows::Windows;
 
 /// While this many handshakes are in flight, a new client must first prove that it receives packets at its
 /// address (RFC 9000, section 8.1.2).
@@ -296,7 +294,7 @@ pub fn parts(
     let tls = tls::Configs::new(config, identity)?;
     let mut server = ServerConfig::with_crypto(tls.server);
     server
-        .transport_config(Arc::new(unadmitted(config, Windows::Narrow)))
+        .transport_config(Arc::new(unadmitted(config)))
         .max_incoming(MAX_INCOMING)
         .incoming_buffer_size(INCOMING_BUFFER)
         .incoming_buffer_size_total(INCOMING_BUFFERS / 2);
@@ -308,8 +306,8 @@ pub fn parts(
 }
 
 /// The transport settings of another node's connection until its hello is accepted.
-fn unadmitted(config: &Config, windows: Windows) -> TransportConfig {
-    let mut transport = windows.transport_config(config);
+fn unadmitted(config: &Config) -> TransportConfig {
+    let mut transport = transport_config(config);
     transport.receive_window(VarInt::from_u32(UNADMITTED_WINDOW));
     transport
 }
@@ -404,8 +402,7 @@ impl Incoming for QuicIncoming {
     async fn complete(self) -> Result<QuicLink, AssociationError> {
         let Self { incoming, tcp, server, made, common, handshake } = self;
         let (tunnel, authenticated) = tcp.unzip();
-        let windows = Windows::requested_by(incoming.orig_dst_cid());
-        let transport = unadmitted(&common.config, windows);
+        let transport = unadmitted(&common.config);
         let mut server = ServerConfig::clone(&server);
         let carrier = carrier_of(tunnel.as_deref());
         let (path, remote) =
@@ -422,13 +419,6 @@ impl Incoming for QuicIncoming {
         let link = QuicLink::new(connection, (path, tunnel), common, made, ShownBy::Dialler)
             .authorize()?;
         authenticated.map(|listener| listener.send(()));
-        if windows == Windows::Wide && !link.has_flow_stream() {
-            let breach = AssociationError::Protocol(
-                "the peer requested wide windows without a flow stream".into(),
-            );
-            link.close(&breach);
-            return Err(breach);
-        }
         Ok(link)
     }
 }

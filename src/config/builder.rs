@@ -9,7 +9,6 @@ use super::{Config, Congestion, KEEP_ALIVE, NOT_SET, OnExpiry, Runtime, Tcp};
 use crate::error::ConfigError;
 use crate::identity::wall_clock::WallClock;
 use crate::wire::address::Incarnation;
-use crate::wire::flow::{INITIAL_WINDOW, MAX_EXTRA};
 
 /// Makes a [`Config`]. Every setting has a default that suits a local network.
 #[derive(Debug, Clone)]
@@ -138,8 +137,8 @@ impl ConfigBuilder {
         self
     }
 
-    pub(crate) fn last_extension(mut self, id: u16) -> Self {
-        self.0.last_extension = id;
+    pub(crate) fn without_credit(mut self) -> Self {
+        self.0.gives_credit = false;
         self
     }
 
@@ -166,8 +165,7 @@ impl ConfigBuilder {
     /// How many calls to one peer may be in flight at a time, and also how many calls from that peer. Further calls
     /// wait, and are shed if they can no longer finish before their deadline.
     ///
-    /// The default is 65 536, but a method is held to 256 calls while they overload the peer. With a
-    /// peer on 0.1.4 or older, the default is 256.
+    /// The default is 65 536, but a method is held to 256 calls while they overload the peer.
     ///
     /// Raft and the nested calls that handlers make have small reserves of permits beyond this limit. If the limit is at least
     /// 32, there are also `max_calls` spare permits. A method borrows from those when calls of other methods hold all regular
@@ -176,18 +174,18 @@ impl ConfigBuilder {
     /// The calls that this node receives count towards its [`total_memory`](Self::total_memory). Those that it makes do not.
     pub fn max_calls(mut self, max_calls: u32) -> Self {
         self.0.max_calls = max_calls;
-        self.0.peak_calls = max_calls;
+        self.0.braked_calls = max_calls;
         self
     }
 
-    /// How many byte streams this node may have open to one peer at a time, including uploads and duplex streams. Default 65 536,
-    /// or 128 with a peer on 0.1.4 or older. Opening a further stream waits.
+    /// How many byte streams this node may have open to one peer at a time, including uploads and duplex streams. Default 65 536.
+    /// Opening a further stream waits.
     ///
     /// The node runs up to twice as many handlers for the streams from one peer, and further incoming streams wait for one of
     /// them to end. A handler does not count once the peer has dropped or reset its stream.
     pub fn max_streams(mut self, max_streams: u32) -> Self {
         self.0.max_streams = max_streams;
-        self.0.legacy_max_streams = max_streams;
+        self.0.reduced_max_streams = max_streams;
         self
     }
 
@@ -195,14 +193,13 @@ impl ConfigBuilder {
     /// then transfers at most this many bytes per RTT, and buffers at most this many for its reader.
     ///
     /// By default, windows are tuned automatically. A lane or byte stream buffers 4 MiB and a call 256 KiB, or more if the path's
-    /// bandwidth-delay product needs it. With a peer on version 0.1.0 they stay at 256 KiB. Any window is smaller while the
-    /// receiver is [short of memory](Self::total_memory).
+    /// bandwidth-delay product needs it. Any window is smaller while the receiver
+    /// is [short of memory](Self::total_memory).
     ///
     /// The in-process backend uses 16 times this value, up to 4 MiB.
     pub fn stream_window(mut self, stream_window: u64) -> Self {
         self.0.stream_window = stream_window;
         self.0.window_limit = stream_window;
-        self.0.base_window = stream_window;
         self
     }
 
@@ -212,14 +209,10 @@ impl ConfigBuilder {
     /// The limit has no effect while less than about a third of it is in use. Beyond that, the peers and
     /// methods that hold the most wait first. A total that you set also bounds [`Config::peer_capacity`].
     ///
-    /// The limit assumes that peers are not hostile, and have no more `tell_lanes` than this node. Peers on 0.1.5 or earlier can
-    /// exceed it. It does not cover the application's own memory, or the calls that this node makes. See `docs/memory.md`.
+    /// The limit assumes that peers are not hostile, and have no more `tell_lanes` than this node. It does
+    /// not cover the application's own memory, or the calls that this node makes. See `docs/memory.md`.
     pub fn total_memory(mut self, bytes: u64) -> Self {
         self.0.memory_range = MemoryRange::exactly(bytes);
-        let tunes_windows = self.0.window_limit == MAX_EXTRA;
-        if tunes_windows {
-            self.0.base_window = INITIAL_WINDOW;
-        }
         self
     }
 

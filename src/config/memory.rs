@@ -10,7 +10,6 @@
 //! * Raw gossip that waits for a full inbox beside a gossip topic: `gossip_budget` from each peer, or one larger message.
 //! * A buffer of up to 160 KiB in each thread that sends messages of topics.
 //! * Up to 16 384 interceptors that have outlived their requests.
-//! * For a peer on 0.1.0, QUIC's buffers: up to 2.5 windows for each stream. For one on 0.1.1, a converted copy of each typed message.
 //!
 //! A hostile peer can exceed its share. It can ignore its credit until it holds the total, leave gaps in its streams behind
 //! which QUIC must buffer, and acknowledge tells that it has not received.

@@ -1,6 +1,6 @@
 //! All settings of a node, with their defaults and ranges.
 //!
-//! * `builder`, `admission`, `recording` and `deprecated` have the methods of the builder, and `choices` has their
+//! * `builder`, `admission` and `recording` have the methods of the builder, and `choices` has their
 //!   enums.
 //! * `settings` is the configuration as a serde type, whose durations and sizes `values` parses.
 //! * `memory` sizes the memory account, by default from `available_memory`.
@@ -18,6 +18,7 @@ use crate::identity::KeyLog;
 use crate::identity::peer::Policy;
 use crate::identity::wall_clock::WallClock;
 use crate::wire::address::{Address, Incarnation, check_system};
+use crate::wire::bidi::Concurrency;
 use crate::wire::flow::MAX_EXTRA;
 use crate::wire::frame::{CHUNK, MAX_FRAME};
 use crate::wire::lane::MAX_TELL_LANES;
@@ -26,7 +27,6 @@ pub(crate) mod admission;
 mod available_memory;
 mod builder;
 mod choices;
-mod deprecated;
 pub(crate) mod memory;
 mod recording;
 mod secret;
@@ -80,24 +80,19 @@ pub struct Config {
     pub(crate) node_budget: usize,
     pub(crate) gossip_budget: usize,
     pub(crate) large_budget: usize,
-    /// How many calls may be in flight with a peer on 0.1.4 or older, and how many of a method that overloads any other.
     pub(crate) max_calls: u32,
-    /// How many may be in flight otherwise.
-    pub(crate) peak_calls: u32,
+    /// How many calls of a method may be in flight while they overload the peer.
+    pub(crate) braked_calls: u32,
     pub(crate) max_streams: u32,
-    /// The same with a peer on 0.1.4 or older, whose streams each have a large window.
-    pub(crate) legacy_max_streams: u32,
+    /// The limit of a peer's streams while memory is short.
+    pub(crate) reduced_max_streams: u32,
     pub(crate) stream_window: u64,
     /// No window grows beyond so many bytes.
     window_limit: u64,
-    /// The window of a peer that is too old to spend credit, and so cannot be given less when memory is short.
-    pub(crate) base_window: u64,
     pub(crate) memory_range: MemoryRange,
     /// What the process may use, if that is known and matters.
     pub(crate) available_memory: Option<u64>,
     pub(crate) max_peers: usize,
-    /// How long a tell's acknowledgement waits for more, so that one message carries them together.
-    pub(crate) ack_delay: Duration,
     pub(crate) retention: Duration,
     pub(crate) dial_timeout: Duration,
     pub(crate) idle_timeout: Duration,
@@ -118,8 +113,8 @@ pub struct Config {
     pub(crate) large_packets_from: f64,
     /// Whether small calls may share a stream. Only tests turn it off.
     pub(crate) call_batches: bool,
-    /// The id of the newest extension that the node uses. Only tests lower it, to play an older release.
-    pub(crate) last_extension: u16,
+    /// Only tests turn this off.
+    pub(crate) gives_credit: bool,
     pub(crate) socket_buffer: usize,
     pub(crate) expiry_warning: Duration,
     pub(crate) on_expiry: OnExpiry,
@@ -164,17 +159,15 @@ impl Config {
             node_budget: 1024 * 1024 * 1024,
             gossip_budget: 256 * 1024,
             large_budget: 256 * 1024 * 1024,
-            max_calls: 256,
-            peak_calls: MAX_IN_FLIGHT,
+            max_calls: MAX_IN_FLIGHT,
+            braked_calls: 256,
             max_streams: MAX_IN_FLIGHT,
-            legacy_max_streams: 128,
+            reduced_max_streams: 128,
             stream_window: 256 * 1024,
             window_limit: MAX_EXTRA,
-            base_window: 256 * 1024,
             memory_range: MemoryRange::ANY,
             available_memory: available_memory::available_bytes(),
             max_peers: 4096,
-            ack_delay: Duration::from_millis(1),
             retention: Duration::from_secs(60),
             dial_timeout: Duration::from_secs(5),
             idle_timeout: Duration::from_secs(10),
@@ -191,7 +184,7 @@ impl Config {
             large_packets: true,
             large_packets_from: 60e6,
             call_batches: true,
-            last_extension: u16::MAX,
+            gives_credit: true,
             socket_buffer: 4 * 1024 * 1024,
             expiry_warning: Duration::from_hours(7 * 24),
             on_expiry: OnExpiry::GoOn,
@@ -238,7 +231,6 @@ impl Config {
         }
         let day = Duration::from_hours(24);
         let ms = Duration::from_millis;
-        range("ack_delay", self.ack_delay, Duration::ZERO, ms(100))?;
         range("retention", self.retention, ms(100), day)?;
         range("dial_timeout", self.dial_timeout, ms(10), ms(600_000))?;
         range("idle_timeout", self.idle_timeout, ms(50), ms(600_000))?;
@@ -250,6 +242,12 @@ impl Config {
         range("backoff_min", self.backoff_min, ms(1), self.backoff_max)?;
         range("backoff_max", self.backoff_max, ms(1), day)?;
         range("expiry_warning", self.expiry_warning, Duration::ZERO, 3650 * day)
+    }
+
+    /// The limits that the node's hello announces.
+    pub(crate) fn concurrency(&self) -> Concurrency {
+        let Self { max_calls, max_streams, .. } = *self;
+        Concurrency { max_calls, max_streams, spare_calls: max_calls }
     }
 
     /// Wireshark cannot read large packets.

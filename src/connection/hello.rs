@@ -6,19 +6,13 @@ use bytes::BytesMut;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::backend::{Backend, BackendLink, DynLink, Incoming, LaneWriter, Route};
-use crate::config::Config;
 use crate::error::AssociationError;
 use crate::node_state::NodeState;
 use crate::peer::PeerCore;
 use crate::peer::inbound::stream::ControlReader;
 use crate::util::text::escape_truncated;
 use crate::wire::address::{Address, GUESSING_SYSTEM};
-use crate::wire::bidi::Concurrency;
-use crate::wire::control::{
-    BATCHES, Control, Greeting, Instance, LATER_EXTENSIONS, OWN_STREAMS, Resume, TIERS, extensions,
-    stream_header,
-};
-use crate::wire::first_release;
+use crate::wire::control::{Control, Greeting, Instance, Resume, extensions, stream_header};
 use crate::wire::lane::{Lane, MAX_TELL_LANES};
 
 /// A link whose peer has sent its hello. Its hello is checked, and its certificate covers its address.
@@ -43,31 +37,13 @@ pub(crate) fn plain(node: &NodeState, to: Address) -> Greeting {
         lanes: node.config.tell_lanes,
         stream_window: node.config.stream_window,
         resume: None,
-        extensions: extensions(),
+        extensions: extensions(node.config.concurrency()),
     }
 }
 
 /// This node's hello to a peer.
-pub(crate) fn of_this_node(
-    node: &NodeState,
-    peer: &PeerCore,
-    link: &impl BackendLink,
-    attempt: u64,
-) -> Greeting {
-    let mut hello = plain(node, peer.address.clone());
-    let extensions = &mut hello.extensions;
-    // A peer without verdicts is older than tiers and probes, and gets the hello of its own release.
-    if link.has_flow_stream() {
-        let Config { max_calls, max_streams, peak_calls, legacy_max_streams, .. } = node.config;
-        let limits =
-            Concurrency { max_calls, max_streams: legacy_max_streams, spare_calls: max_calls };
-        extensions.push((TIERS, limits.encode()));
-        let listed = |id: &u16| *id != BATCHES || node.config.call_batches;
-        extensions.extend(LATER_EXTENSIONS.into_iter().filter(listed).map(|id| (id, Vec::new())));
-        let limits = Concurrency { max_calls: peak_calls, max_streams, spare_calls: peak_calls };
-        extensions.push((OWN_STREAMS, limits.encode()));
-    }
-    extensions.retain(|(id, _)| *id <= node.config.last_extension);
+pub(crate) fn of_this_node(node: &NodeState, peer: &PeerCore, attempt: u64) -> Greeting {
+    let hello = plain(node, peer.address.clone());
     Greeting { instance: peer.instance, attempt, resume: peer.inbound.resume(), ..hello }
 }
 
@@ -184,7 +160,7 @@ async fn introduce<L: BackendLink>(
     peer: &PeerCore,
     attempt: u64,
 ) -> Result<Candidate<L>, AssociationError> {
-    let own = of_this_node(node, peer, link, attempt);
+    let own = of_this_node(node, peer, attempt);
     let resume = own.resume.clone();
     let (hello, reader, writer) = exchange(node, link, own).await?;
     if hello.address != peer.address {
@@ -192,6 +168,7 @@ async fn introduce<L: BackendLink>(
         return Err(AssociationError::Claim(text));
     }
     link.may_claim(&hello.address)?;
+    check_extensions(&hello)?;
     let remote = link.info().remote;
     let remote = remote.map_or_else(|| peer.address.to_string(), |remote| remote.to_string());
     Ok(Candidate { link: link.clone(), remote, hello, reader, dialled: Some((writer, resume)) })
@@ -216,8 +193,7 @@ pub(crate) async fn exchange<L: BackendLink>(
     // to its whole limit, and it may have begun a little later than we did.
     let limit = node.config.dial_timeout + node.config.dial_timeout / 4;
     let exchanged = timeout(limit, exchange).await;
-    let exchanged = exchanged.map_err(|_| AssociationError::GreetingTimeout(limit))?;
-    let exchanged = exchanged.map_err(|error| explain(node, error))?;
+    let exchanged = exchanged.map_err(|_| AssociationError::GreetingTimeout(limit))??;
     check(node, &exchanged.0, &node.address)?;
     Ok(exchanged)
 }
@@ -259,23 +235,14 @@ pub(crate) async fn receive<I: Incoming>(
             return Err(AssociationError::Claim(format!("{} is this node", node.address)));
         }
         link.may_claim(&hello.address)?;
+        if !discovers {
+            check_extensions(&hello)?;
+        }
         Ok((hello, reader))
     };
     let (hello, reader) = result.await.inspect_err(|error| link.close(error))?;
     DropGuard::dismiss(open);
     Ok(Candidate { link, remote, hello, reader, dialled: None })
-}
-
-/// Names the cause if the peer has refused our hello because it is too old.
-fn explain(node: &NodeState, error: AssociationError) -> AssociationError {
-    match error {
-        AssociationError::Version(reason) | AssociationError::Protocol(reason)
-            if first_release::is_refusal(&reason, node.cluster()) =>
-        {
-            AssociationError::Version(first_release::CAUSE.into())
-        }
-        error => error,
-    }
 }
 
 fn check(node: &NodeState, hello: &Greeting, to: &Address) -> Result<(), AssociationError> {
@@ -297,6 +264,16 @@ fn check(node: &NodeState, hello: &Greeting, to: &Address) -> Result<(), Associa
         )));
     }
     Ok(())
+}
+
+/// Only for an association. A node that merely asks for an address need not list any extension.
+fn check_extensions(hello: &Greeting) -> Result<(), AssociationError> {
+    let Some(id) = hello.missing_extension() else { return Ok(()) };
+    // The other node logs the same text.
+    Err(AssociationError::Version(format!(
+        "upgrade the node that is older than release 0.1.6: the hello of {} lacks extension {id}",
+        hello.address
+    )))
 }
 
 /// Closes the link when its hello exchange is dropped. The peer must hear of it, because it may have put its own connection on

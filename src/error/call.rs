@@ -3,7 +3,6 @@
 use super::{AssociationError, BudgetScope, Cycle, PeerError, StreamError};
 use crate::wire::FrameError;
 use crate::wire::call::Refusal;
-use crate::wire::control::Codes;
 use crate::wire::items::Abort;
 
 /// Why a call has no response.
@@ -60,9 +59,6 @@ pub enum CallError {
     /// This node or the peer is shutting down, and accepts no new calls. A [`MethodError`](crate::MethodError) says which.
     #[error("this node or the peer is shutting down")]
     ShuttingDown,
-    /// The peer's version does not support calls, or does not support a [context](crate::CallContext).
-    #[error("the peer's version does not support calls, or a call context")]
-    Unsupported,
     /// The call is nested in more than 16 handlers of calls and byte streams, which suggests a loop.
     #[error("the call is nested in more than {max} handlers", max = crate::wire::bidi::MAX_DEPTH)]
     TooDeep,
@@ -76,9 +72,6 @@ pub enum CallError {
         /// Whether the request was sent, so that the peer may have handled it.
         sent: bool,
     },
-    /// This node already has 4096 [`Feed`](crate::Feed) subscriptions to the peer, which is the limit with a peer on 0.1.4 or older.
-    #[error("too many subscriptions to this peer: the limit is 4096")]
-    TooManySubscriptions,
     /// The message of a [broadcast](crate::Topic::broadcast) was not queued, because this budget for tells is exhausted.
     #[error("the lane is full: {0} is exhausted")]
     LaneFull(BudgetScope),
@@ -127,9 +120,8 @@ pub enum Limit {
     /// [`max_streams`](crate::ConfigBuilder::max_streams) of either node.
     #[error("too many open streams: max_streams is reached")]
     MaxStreams,
-    /// The peer refused a stream, because it was running as many stream handlers as it allows. A peer on 0.1.4 or older
-    /// also reports an exhausted `total_memory` in this way.
-    #[error("too many open streams: the peer's max_streams or total_memory is reached")]
+    /// The peer refused a stream, because it was running as many stream handlers as it allows.
+    #[error("too many open streams: the peer's max_streams is reached")]
     PeerStreams,
     /// The peer's link is saturated with requests or responses over 64 KiB.
     #[error("too many calls in flight: the peer cannot transfer more large messages in time")]
@@ -148,27 +140,22 @@ pub enum Limit {
 }
 
 impl Limit {
-    /// The limits for which a node refuses a call, with their numbers on the wire, and their texts for peers up to 0.1.4.
-    const CODES: [(Self, &str, &str); 4] = [
-        (Self::TotalMemory, "1", "total_memory is exhausted"),
-        (Self::MaxConcurrency, "2", "max_concurrency is reached"),
-        (Self::PeerLargeRequests, "3", "too many large requests"),
-        (Self::PeerRuntime, "4", "the application is busy"),
+    /// The limits for which a node refuses a call, with their numbers on the wire.
+    const CODES: [(Self, &str); 4] = [
+        (Self::TotalMemory, "1"),
+        (Self::MaxConcurrency, "2"),
+        (Self::PeerLargeRequests, "3"),
+        (Self::PeerRuntime, "4"),
     ];
 
     /// What a call's refusal says.
-    pub(crate) fn code(self, codes: Codes) -> &'static str {
-        let known = Self::CODES.into_iter().find(|(limit, ..)| *limit == self);
-        known.map_or("", |(_, number, text)| match codes {
-            Codes::Numbers => number,
-            Codes::Sentences => text,
-        })
+    pub(crate) fn code(self) -> &'static str {
+        Self::CODES.into_iter().find(|(limit, _)| *limit == self).map_or("", |(_, code)| code)
     }
 
     pub(crate) fn from_code(code: &str) -> Self {
-        let known =
-            Self::CODES.into_iter().find(|(_, number, text)| [number, text].contains(&&code));
-        known.map_or(Self::Other, |(limit, ..)| limit)
+        let known = Self::CODES.into_iter().find(|(_, known)| *known == code);
+        known.map_or(Self::Other, |(limit, _)| limit)
     }
 }
 
@@ -191,7 +178,6 @@ impl From<StreamError> for CallError {
             StreamError::TooMany => Self::TooMany,
             StreamError::NameTooLong(_) => Self::Encode(error.to_string()),
             StreamError::ShuttingDown => Self::ShuttingDown,
-            StreamError::Unsupported => Self::Unsupported,
             StreamError::TooDeep => Self::TooDeep,
             StreamError::Refused(text) => Self::Refused(text),
         }
@@ -224,7 +210,7 @@ impl CallError {
             Self::NoHandler => (Refusal::NoHandler, ""),
             Self::QuestionRefused(text) => (Refusal::Undecodable, text),
             Self::ShuttingDown => (Refusal::ShuttingDown, ""),
-            Self::TooMany => (Refusal::Overloaded, Limit::TotalMemory.code(Codes::Sentences)),
+            Self::TooMany => (Refusal::Overloaded, "total_memory is exhausted"),
             Self::Refused(text) => (Refusal::Refused, text),
             Self::Failed(text) => (Refusal::Failed, text),
             _ => (Refusal::Failed, ""),
@@ -236,7 +222,6 @@ impl CallError {
         match abort {
             Abort::NoHandler => Self::NoHandler,
             Abort::ShuttingDown => Self::ShuttingDown,
-            Abort::Interrupted => Self::ConnectionLost(AssociationError::Goodbye),
             Abort::DeadlinePassed => Self::DeadlinePassed,
             Abort::Refused(text) => Self::Refused(text),
             Abort::Undecodable(text) => Self::QuestionRefused(text),
@@ -264,12 +249,11 @@ impl CallError {
             Self::DeadlinePassed | Self::Expired => "deadline_passed",
             Self::ConnectionLost(_) => "connection_lost",
             Self::NotConnected(_) | Self::Peer(_) => "not_connected",
-            Self::TooMany | Self::TooManySubscriptions | Self::LaneFull(_) => "too_many",
+            Self::TooMany | Self::LaneFull(_) => "too_many",
             Self::TooLarge { .. } => "too_large",
             Self::Encode(_) => "unencodable",
             Self::QuestionRefused(_) | Self::Decode(_) => "undecodable",
             Self::ShuttingDown => "shutting_down",
-            Self::Unsupported => "unsupported",
             Self::TooDeep => "too_deep",
             Self::Unreachable { .. } => "unreachable",
             Self::Cycle { .. } => "cycle",
@@ -307,10 +291,8 @@ mod tests {
 
     #[test]
     fn limit_survives_the_wire_and_an_unknown_one_blames_no_setting() {
-        for (limit, ..) in Limit::CODES {
-            for codes in [Codes::Numbers, Codes::Sentences] {
-                assert_eq!(Limit::from_code(limit.code(codes)), limit);
-            }
+        for (limit, _) in Limit::CODES {
+            assert_eq!(Limit::from_code(limit.code()), limit);
         }
         assert_eq!(["5", "too hot", ""].map(Limit::from_code), [Limit::Other; 3]);
     }

@@ -13,7 +13,6 @@ mod stream;
 use std::fmt;
 use std::net::SocketAddr;
 
-use crate::identity::error::copy_io_error;
 use crate::wire::address::{Address, AddressError};
 
 pub use association::AssociationError;
@@ -42,24 +41,6 @@ pub enum ConfigError {
     /// The node's own address cannot be built.
     #[error("invalid node address: {0}")]
     Address(AddressError),
-    /// Never returned, because each lane has its own send window.
-    #[deprecated(since = "0.1.1", note = "never returned")]
-    #[error(
-        "tell lanes could hold {needed} bytes of the send window, but only {available} are left"
-    )]
-    #[non_exhaustive]
-    SendWindow {
-        /// What the lanes could hold, in bytes.
-        needed: u64,
-        /// What they may hold, in bytes.
-        available: u64,
-        /// The number of tell lanes.
-        lanes: u8,
-        /// A lane's window in bytes.
-        stream_window: u64,
-        /// The largest chunk of small frames, in bytes.
-        chunk: u64,
-    },
 }
 
 impl From<AddressError> for ConfigError {
@@ -80,9 +61,6 @@ pub enum BindError {
         address: SocketAddr,
         /// The system's error.
         error: std::io::Error,
-        /// A copy of `error`.
-        #[deprecated(since = "0.1.1", note = "use `error`")]
-        r#source: std::io::Error,
     },
     /// The configuration does not suit the socket.
     #[error(transparent)]
@@ -109,9 +87,6 @@ pub enum BindError {
         folder: std::path::PathBuf,
         /// The system's error.
         error: std::io::Error,
-        /// A copy of `error`.
-        #[deprecated(since = "0.1.1", note = "use `error`")]
-        r#source: std::io::Error,
     },
     /// The threads of the dedicated runtime could not be started.
     #[error("cannot start the dedicated runtime: {0}")]
@@ -128,15 +103,14 @@ pub enum BindError {
     Naming(String),
 }
 
-#[allow(deprecated)]
 impl BindError {
     pub(crate) fn socket(address: SocketAddr, error: std::io::Error) -> Self {
-        Self::Socket { address, source: copy_io_error(&error), error }
+        Self::Socket { address, error }
     }
 
     #[cfg(feature = "qlog")]
     pub(crate) fn qlog(folder: std::path::PathBuf, error: std::io::Error) -> Self {
-        Self::Qlog { folder, source: copy_io_error(&error), error }
+        Self::Qlog { folder, error }
     }
 }
 
@@ -255,9 +229,6 @@ pub enum SendError<T> {
         message: T,
         /// The reason.
         error: PeerError,
-        /// A copy of `error`.
-        #[deprecated(since = "0.1.1", note = "use `error`")]
-        r#source: PeerError,
     },
     /// Tell handlers are deadlocked: a budget is exhausted, and cannot be freed until the handler that is waiting for it
     /// returns.
@@ -273,9 +244,6 @@ pub enum SendError<T> {
     /// [`GossipTopic`](crate::GossipTopic) instead.
     #[error("a membership adapter owns the gossip lane: send your own gossip with a `GossipTopic`")]
     Membership(T),
-    /// The message has a [context](crate::CallContext), and the peer's version does not support contexts.
-    #[error("the peer's version does not support a call context")]
-    Unsupported(T),
 }
 
 impl<T> SendError<T> {
@@ -286,7 +254,6 @@ impl<T> SendError<T> {
             | Self::Quarantined(message)
             | Self::NoSender(message)
             | Self::Membership(message)
-            | Self::Unsupported(message)
             | Self::Full { message, .. }
             | Self::TooLarge { message, .. }
             | Self::Encode { message, .. }
@@ -304,19 +271,17 @@ impl<T> SendError<T> {
         self.with_message(())
     }
 
-    #[allow(deprecated)]
     pub(crate) fn with_message<U>(self, message: U) -> SendError<U> {
         match self {
             Self::ShuttingDown(_) => SendError::ShuttingDown(message),
             Self::Quarantined(_) => SendError::Quarantined(message),
             Self::NoSender(_) => SendError::NoSender(message),
-            Self::Unsupported(_) => SendError::Unsupported(message),
             Self::Membership(_) => SendError::Membership(message),
             Self::Full { scope, .. } => SendError::Full { message, scope },
             Self::TooLarge { len, max, .. } => SendError::TooLarge { message, len, max },
             Self::Encode { error, .. } => SendError::Encode { message, error },
             Self::Cycle { cycle, .. } => SendError::Cycle { message, cycle },
-            Self::Peer { error, source, .. } => SendError::Peer { message, error, source },
+            Self::Peer { error, .. } => SendError::Peer { message, error },
         }
     }
 }
@@ -354,7 +319,3 @@ pub struct ContextTooLarge {
     /// The limit in bytes.
     pub max: usize,
 }
-
-/// The former name of [`HandlerExists`].
-#[deprecated(since = "0.1.1", note = "use `HandlerExists`")]
-pub type AlreadyStarted = HandlerExists;

@@ -45,9 +45,6 @@ pub enum StreamError {
     /// This node or the peer is shutting down, and accepts no new streams.
     #[error("this node or the peer is shutting down")]
     ShuttingDown,
-    /// The peer's version does not support byte streams, or does not support a [context](crate::CallContext).
-    #[error("the peer's version does not support streams, or a call context")]
-    Unsupported,
     /// The stream is nested in more than 16 handlers of calls and byte streams, which suggests a loop.
     #[error("the stream is nested in more than {max} handlers", max = crate::wire::bidi::MAX_DEPTH)]
     TooDeep,
@@ -65,7 +62,6 @@ impl From<StreamError> for io::Error {
             StreamError::NotConnected(_) | StreamError::TooMany => io::ErrorKind::TimedOut,
             StreamError::NameTooLong(_) | StreamError::TooDeep => io::ErrorKind::InvalidInput,
             StreamError::Refused(_) => io::ErrorKind::PermissionDenied,
-            StreamError::Unsupported => io::ErrorKind::Unsupported,
             StreamError::ConnectionLost(_) | StreamError::ShuttingDown => {
                 io::ErrorKind::ConnectionAborted
             }

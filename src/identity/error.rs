@@ -20,9 +20,6 @@ pub enum IdentityError {
         place: String,
         /// Why.
         error: io::Error,
-        /// A copy of `error`.
-        #[deprecated(since = "0.1.1", note = "use `error`")]
-        r#source: io::Error,
     },
 
     /// There is no PEM block of the right kind.
@@ -243,17 +240,8 @@ pub enum IdentityError {
 }
 
 impl IdentityError {
-    #[allow(deprecated)]
     pub(crate) fn read(place: String, error: io::Error) -> Self {
-        Self::Read { place, source: copy_io_error(&error), error }
-    }
-}
-
-/// Copies the code, kind and text, for the deprecated `source` fields.
-pub(crate) fn copy_io_error(error: &io::Error) -> io::Error {
-    match error.raw_os_error() {
-        Some(code) => io::Error::from_raw_os_error(code),
-        None => io::Error::new(error.kind(), error.to_string()),
+        Self::Read { place, error }
     }
 }
 

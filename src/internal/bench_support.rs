@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
-pub use crate::backend::quic::{Parts, open_socket, parts};
+pub use crate::backend::quic::{Parts, open_socket, parts, use_quic_flow_control};
 use crate::config::ConfigBuilder;
 use crate::peer::Peer;
 use crate::peer::outbound::{Budget, Next, PeerBudget, TellLane};
@@ -27,14 +27,14 @@ pub fn large_packets_from(config: ConfigBuilder, rate: f64) -> ConfigBuilder {
     config.large_packets_from(rate)
 }
 
-/// Gives each call a stream of its own, as earlier releases do.
+/// Gives each call a stream of its own.
 pub fn without_call_batches(config: ConfigBuilder) -> ConfigBuilder {
     config.without_call_batches()
 }
 
-/// Makes a node use only the extensions of release 0.1.4.
-pub fn with_extensions_of_0_1_4(config: ConfigBuilder) -> ConfigBuilder {
-    config.last_extension(10)
+/// Gives peers no credit, so that each of their streams has to request a window, as when memory is short.
+pub fn without_credit(config: ConfigBuilder) -> ConfigBuilder {
+    config.without_credit()
 }
 
 /// How many batches of calls were sent to `peer`.

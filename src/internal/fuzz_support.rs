@@ -15,6 +15,7 @@ use crate::messaging::rpc::messages::{read_exact, write_all};
 use crate::payload::{cbor, grpc};
 use crate::peer::inbound::stream::{ControlReader, Intake};
 use crate::wire::address::{Address, Incarnation};
+use crate::wire::bidi::Concurrency;
 use crate::wire::control::{Control, Greeting, Instance, extensions, stream_header};
 use crate::wire::frame::{self, FrameDecoder, FrameError, RemoteTellRef, TellDecoder, next_frame};
 use crate::wire::lane::Lane;
@@ -61,7 +62,7 @@ pub fn grpc_part(payload: &[u8]) -> Option<([Fields; 2], Bytes)> {
     Some((lists, encode_typed(&part).ok()?))
 }
 
-/// The payload for a peer without packed arrays, if it differs.
+/// The payload with plain arrays, as a dead letter has it, if it differs.
 pub fn unpack_typed(payload: &[u8]) -> Result<Option<BytesMut>, FrameError> {
     typed::unpack(payload)
 }
@@ -269,7 +270,11 @@ impl Stranger {
             lanes: 4,
             stream_window: 1 << 20,
             resume: None,
-            extensions: extensions(),
+            extensions: extensions(Concurrency {
+                max_calls: 256,
+                max_streams: 128,
+                spare_calls: 256,
+            }),
         });
         let mut buf = BytesMut::from(&stream_header(Lane::Control, 0)[..]);
         let _ = hello.encode(&mut buf);

@@ -6,9 +6,7 @@ use std::sync::{Arc, Weak};
 use serde::{Deserialize, Serialize};
 
 use crate::messaging::gossip::GossipHandlers;
-use crate::messaging::rpc::call::handler::CallHandler;
-use crate::messaging::rpc::compat::client::Clients;
-use crate::messaging::rpc::compat::parked::Parked;
+use crate::messaging::rpc::call::handler::{CallHandler, Response};
 use crate::messaging::rpc::feed::pushed::Awaited;
 use crate::messaging::rpc::feed::server::FeedHandler;
 use crate::messaging::rpc::stream::handler::StreamHandler;
@@ -17,7 +15,7 @@ use crate::messaging::tell::routes::Routes;
 use crate::payload::cbor;
 use crate::peer::pipeline::Pipeline;
 use crate::peer::pipeline::table::{Entry, RequestKind, Table};
-use crate::wire::call::{LIST, Response, response};
+use crate::wire::call::{LIST, response};
 
 pub(crate) struct Handlers {
     pub(crate) pipeline: Arc<Pipeline>,
@@ -28,9 +26,8 @@ pub(crate) struct Handlers {
     list: Arc<Entry<CallHandler>>,
     pub(crate) streams: Table<StreamHandler>,
     pub(crate) typed_streams: Table<TypedStreamHandler>,
-    pub(crate) feeds: Arc<Table<FeedHandler>>,
+    pub(crate) feeds: Table<FeedHandler>,
     pub(crate) grpc: GrpcHandlers,
-    pub(crate) compat: Arc<Clients>,
 }
 
 /// Each gRPC service is in both tables, under its name. An RPC is a call if its request is complete at once, and a stream otherwise.
@@ -39,7 +36,6 @@ pub(crate) struct GrpcHandlers {
     pub(crate) calls: Table<CallHandler>,
     pub(crate) streams: Table<TypedStreamHandler>,
     pub(crate) awaited: Arc<Awaited>,
-    pub(crate) parked: Arc<Parked>,
 }
 
 /// One handler in the response to [`LIST`].
@@ -54,7 +50,7 @@ pub struct Served {
 impl Handlers {
     pub(crate) fn new() -> Arc<Self> {
         let pipeline = Arc::<Pipeline>::default();
-        let (gossip, calls, streams, typed_streams, feeds, grpc, compat) = Default::default();
+        let (gossip, calls, streams, typed_streams, feeds, grpc) = Default::default();
         let tells = Routes::new(&pipeline);
         Arc::new_cyclic(|handlers: &Weak<Self>| {
             let handlers = handlers.clone();
@@ -67,18 +63,7 @@ impl Handlers {
                 },
             );
             let list = Arc::new(Entry::new(RequestKind::Call, Some(LIST), handler));
-            Self {
-                pipeline,
-                tells,
-                gossip,
-                calls,
-                list,
-                streams,
-                typed_streams,
-                feeds,
-                grpc,
-                compat,
-            }
+            Self { pipeline, tells, gossip, calls, list, streams, typed_streams, feeds, grpc }
         })
     }
 

@@ -1,7 +1,6 @@
 //! Requests with a response, at both their ends: calls, byte streams, and the subscriptions and typed streams that those carry.
 
 pub(crate) mod call;
-pub(crate) mod compat;
 pub(crate) mod feed;
 pub(crate) mod messages;
 pub(crate) mod stream;

@@ -51,12 +51,6 @@ pub trait RemoteMessageSink: Send + Sync + 'static {
     ) -> Result<(), Undelivered> {
         self.try_deliver(from, tell).map_err(|text| Undelivered { refusal: Refusal::Failed, text })
     }
-
-    /// Returning `true` has the same effect as [`TellSink::blocking`]. The node calls this once, when you register the sink.
-    #[deprecated(since = "0.1.1", note = "use `TellSink::blocking`")]
-    fn may_block(&self) -> bool {
-        false
-    }
 }
 
 /// Why a sink has not handled a tell. The sender gets the tell back, unless the handler has run and [failed](Refusal::Failed).
@@ -123,9 +117,7 @@ pub struct TellSink {
 
 impl TellSink {
     pub(crate) fn new<S: ?Sized>(sink: Arc<dyn RemoteMessageSink>) -> Self {
-        #[allow(deprecated)]
-        let blocks = sink.may_block();
-        Self { sink, blocks, name: std::any::type_name::<S>() }
+        Self { sink, blocks: false, name: std::any::type_name::<S>() }
     }
 
     /// Declares that the sink may block, for example on a lock, a disk or a full queue. The node then calls it on separate
@@ -138,13 +130,6 @@ impl TellSink {
     #[must_use]
     pub fn blocking(self) -> Self {
         Self { blocks: true, ..self }
-    }
-
-    /// Declares that the sink never blocks, so that the node calls it on the runtime's worker threads.
-    #[deprecated(since = "0.1.1", note = "this is the default")]
-    #[must_use]
-    pub fn never_blocks(self) -> Self {
-        Self { blocks: false, ..self }
     }
 }
 

@@ -38,19 +38,19 @@ const MAX_DEPTH: usize = 128;
 /// The capacity to begin with. Growing a buffer step by step takes longer than encoding a small struct.
 pub(crate) const SMALL: usize = 192;
 
-/// Appends the payload for `value`, with packed arrays. Calls, tells and gossip unpack them for an older peer.
+/// Appends the payload for `value`.
 pub(crate) fn encode<T: Serialize + ?Sized>(
     value: &T,
     buf: &mut BytesMut,
 ) -> Result<(), FrameError> {
     buf.reserve(SMALL);
-    encode_with(Arrays::Packed, value, buf).map(drop)
+    encode_counting(value, buf).map(drop)
 }
 
 /// The same for a call, whose message can leave out one [shared](crate::shared_bytes) field.
 pub(crate) fn encode_sharing<T: Serialize + ?Sized>(value: &T, buf: &mut BytesMut) -> Appended {
     let mut shared = None;
-    encode_parts(Arrays::Packed, value, buf, Some(&mut shared)).map(|_| shared)
+    encode_parts(value, buf, Some(&mut shared)).map(|_| shared)
 }
 
 /// Whether `E` is the error of this module's serializer and deserializer, which identifies those.
@@ -58,33 +58,24 @@ pub(crate) fn is_own_error<E>() -> bool {
     std::any::type_name::<E>() == std::any::type_name::<Error>()
 }
 
-/// How sequences of `u8` are written.
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Arrays {
-    Packed,
-    Plain,
-}
-
-/// Returns a measure of the work: the bytes that were not copied in bulk.
+/// Like [`encode`], but returns a measure of the work: the bytes that were not copied in bulk.
 #[inline]
-pub(crate) fn encode_with<T: Serialize + ?Sized>(
-    arrays: Arrays,
+pub(crate) fn encode_counting<T: Serialize + ?Sized>(
     value: &T,
     buf: &mut BytesMut,
 ) -> Result<usize, FrameError> {
-    encode_parts(arrays, value, buf, None)
+    encode_parts(value, buf, None)
 }
 
 #[inline]
 fn encode_parts<T: Serialize + ?Sized>(
-    arrays: Arrays,
     value: &T,
     buf: &mut BytesMut,
     shared: Option<&mut Option<SharedPart>>,
 ) -> Result<usize, FrameError> {
     let start = buf.len();
     buf.extend_from_slice(&MAGIC);
-    let mut encoder = ser::Encoder::new(buf, arrays, shared.is_some());
+    let mut encoder = ser::Encoder::new(buf, shared.is_some());
     let encoded = value.serialize(&mut encoder);
     let (copied, refused, left_out) = (encoder.copied, encoder.refused, encoder.left_out.take());
     if encoder.has_packed {

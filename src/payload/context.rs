@@ -44,9 +44,6 @@ use crate::wire::context::Values;
 /// ```
 ///
 /// The messages of topics carry the values, but no deadline. `Debug` shows only the names, because the values may be secret.
-///
-/// A node on version 0.1.1 or earlier does not support values. Calls and streams with values then fail with `Unsupported`. A
-/// tell either fails with that error too, or is reported lost.
 #[derive(Clone, Default)]
 #[doc(alias("metadata", "headers", "baggage", "deadline"))]
 pub struct CallContext {
@@ -143,10 +140,9 @@ impl CallContext {
         Self { of_sender: Values::new(), ..self }
     }
 
-    /// The extensions for a peer. `None` if it would lose values, because it does not read `contexts`.
-    pub(crate) fn encode(&self, contexts: bool) -> Option<bytes::BytesMut> {
-        let time_left = self.remaining().filter(|_| contexts);
-        (contexts || !self.has_values()).then(|| wire::encode(self.values(), time_left))
+    /// The extensions of a stream's first message.
+    pub(crate) fn encode(&self) -> bytes::BytesMut {
+        wire::encode(self.values(), self.remaining())
     }
 
     pub(crate) fn until(self, deadline: Instant) -> Self {

@@ -13,15 +13,13 @@ use crate::node_state::decisions::log_decision;
 use crate::telemetry::stats::ConnectionInfo;
 use crate::util::tasks::BoxFuture;
 use crate::wire::address::Address;
-use crate::wire::bidi::{Concurrency, Tier};
-use crate::wire::control::{Extensions, Greeting, OWN_STREAMS, TIERS};
+use crate::wire::bidi::Tier;
+use crate::wire::control::Greeting;
 
 pub(crate) trait DynCallerLink: Send + Sync {
     fn backend(&self) -> &dyn DynLink;
 
     fn info(&self) -> ConnectionInfo;
-
-    fn extensions(&self) -> Extensions;
 
     fn closed(&self) -> BoxFuture<'_, AssociationError>;
 
@@ -72,18 +70,15 @@ pub(crate) struct RawStream {
     pub(crate) send: Box<dyn SendHalf>,
     pub(crate) receive: Box<dyn ReceiveHalf>,
     pub(crate) monitor: Arc<dyn StreamMonitor>,
-    /// Those of the process at its other end.
-    pub(crate) extensions: Extensions,
 }
 
 impl RawStream {
     pub(crate) fn new<L: BackendLink>(
         link: &L,
         (send, receive): (L::SendHalf, L::ReceiveHalf),
-        extensions: Extensions,
     ) -> Self {
         let monitor = link.monitor(&send, &receive);
-        Self { send: Box::new(send), receive: Box::new(receive), monitor, extensions }
+        Self { send: Box::new(send), receive: Box::new(receive), monitor }
     }
 }
 
@@ -95,7 +90,6 @@ pub(crate) struct CallerLink<L: BackendLink> {
     link: L,
     lanes: u8,
     window: u64,
-    extensions: Extensions,
     /// The peer's limits, where they are lower than ours. What exceeds them waits here, because at the peer it would take
     /// the QUIC streams that other tiers need.
     calls: Option<Pool>,
@@ -117,25 +111,20 @@ impl<L: BackendLink> CallerLink<L> {
         user: watch::Receiver<()>,
         caller: watch::Receiver<()>,
     ) -> Self {
-        let extensions = Extensions::of(hello, link.has_flow_stream());
-        let (id, own, own_streams) = match extensions.own_streams {
-            true => (OWN_STREAMS, config.peak_calls, config.max_streams),
-            false => (TIERS, config.max_calls, config.legacy_max_streams),
-        };
-        let theirs = hello.extension(id).and_then(Concurrency::decode);
-        let call_permits = match theirs {
-            Some(theirs) => Sizes::of_calls(theirs.max_calls.min(own), theirs.spare_calls.min(own)),
-            None => Sizes::of_calls(own, Concurrency::unannounced_spares(own)),
-        };
-        let streams = theirs
-            .map_or(own_streams, |theirs| own_streams.min(streams_from_peer(theirs.max_streams)));
+        let own = config.concurrency();
+        let theirs = hello.concurrency().unwrap_or(own);
+        let call_permits = Sizes::of_calls(
+            theirs.max_calls.min(own.max_calls),
+            theirs.spare_calls.min(own.spare_calls),
+        );
+        let own_permits = Sizes::of_calls(own.max_calls, own.spare_calls);
+        let streams = streams_from_peer(theirs.max_streams);
         Self {
-            extensions,
             link,
             lanes: hello.lanes,
             window: hello.stream_window,
-            calls: (call_permits != Sizes::of_calls(own, own)).then(|| Pool::new(call_permits)),
-            streams: (streams < config.max_streams).then(|| Pool::new(stream_permits(streams))),
+            calls: (call_permits != own_permits).then(|| Pool::new(call_permits)),
+            streams: (streams < own.max_streams).then(|| Pool::new(stream_permits(streams))),
             call_permits,
             resized: Once::new(),
             user,
@@ -149,18 +138,8 @@ impl<L: BackendLink> DynCallerLink for CallerLink<L> {
         &self.link
     }
 
-    #[allow(deprecated)]
     fn info(&self) -> ConnectionInfo {
-        ConnectionInfo {
-            wire_version: 1,
-            tell_lanes: self.lanes,
-            stream_window: self.window,
-            ..self.link.info()
-        }
-    }
-
-    fn extensions(&self) -> Extensions {
-        self.extensions
+        ConnectionInfo { tell_lanes: self.lanes, stream_window: self.window, ..self.link.info() }
     }
 
     fn closed(&self) -> BoxFuture<'_, AssociationError> {
@@ -188,7 +167,7 @@ impl<L: BackendLink> DynCallerLink for CallerLink<L> {
             let permit = admit(self, peer, self.streams.as_ref(), tier).await?;
             let (mut out, arriving) = self.link.open_bidi().await?;
             out.set_traffic(Traffic::ByteStream);
-            let raw = RawStream::new(&self.link, (out, arriving), self.extensions);
+            let raw = RawStream::new(&self.link, (out, arriving));
             Ok((raw, (permit, self.user.clone())))
         })
     }

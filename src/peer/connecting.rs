@@ -118,6 +118,7 @@ impl PeerCore {
 
     /// Waits until the peer has no connection and a dial has failed, and returns why. A silent connection or a slow handshake does not
     /// count, and a closed port counts only after `dial_timeout`.
+    #[cfg(feature = "tonic")]
     pub(crate) async fn disconnected(&self) -> AssociationError {
         loop {
             let changed = pin!(self.changed.notified());
@@ -134,19 +135,6 @@ impl PeerCore {
                 }
             }
             changed_or(grace_end, changed).await;
-        }
-    }
-
-    /// Waits until the present connection has ended or was replaced. Causes no dial.
-    pub(crate) async fn link_changed(&self) {
-        let present = self.status().associations;
-        let is_same = |status: &Status| status.link.is_some() && status.associations == present;
-        loop {
-            let changed = self.changed.notified();
-            if !is_same(&self.status()) {
-                return;
-            }
-            changed.await;
         }
     }
 

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::PeerCore;
 use crate::payload::context::NodeContext;
-use crate::wire::control::Extensions;
 
 /// Versions of this node's context, on the present connection.
 #[derive(Default)]
@@ -26,11 +25,9 @@ impl PeerCore {
     }
 
     /// Starts over for a new connection.
-    pub(crate) fn reset_sent_context(&self, extensions: Extensions) {
+    pub(crate) fn reset_sent_context(&self) {
         self.sent_context.required.store(0, Ordering::Release);
-        // Requests do not wait for a peer that never gets the context.
-        let confirmed = if extensions.node_context { 0 } else { u64::MAX };
-        self.sent_context.confirmed.store(confirmed, Ordering::Release);
+        self.sent_context.confirmed.store(0, Ordering::Release);
         self.changed.notify_waiters();
     }
 

@@ -273,7 +273,6 @@ pub(crate) enum Fault {
     Handler {
         lane: Lane,
         error: String,
-        sink_panicked: bool,
     },
     /// The handler of a byte stream has failed.
     Stream {

@@ -25,7 +25,6 @@ use crate::util::tasks::run_unlocked;
 use crate::wire::MAX_FRAME;
 use crate::wire::address::Address;
 use crate::wire::bidi::Tier;
-use crate::wire::control::Extensions;
 use crate::wire::frame::CHUNK;
 use crate::wire::message::Message;
 
@@ -47,7 +46,7 @@ const STREAM_BACKLOG: u32 = 16;
 /// About the least memory that an open stream takes, in bytes.
 const MIN_STREAM_BYTES: u64 = 8 * 1024;
 
-/// How long a shutdown waits for the application to poll a gRPC call that has its response, and so to subscribe to the rest.
+/// How long a shutdown waits for the pushed stream of a gRPC call that has its response.
 const CONTINUE_WITHIN: Duration = Duration::from_millis(500);
 
 /// Each direction has limits of its own, because the handler of one call may make another.
@@ -59,7 +58,7 @@ pub(crate) struct Limits {
     pub(crate) backlog: Arc<Backlog>,
     /// Each stream that fails fast holds a clone.
     pub(crate) failing_fast: Arc<()>,
-    /// Each gRPC call holds a receiver while it may still become a subscription, on both nodes.
+    /// Each gRPC call holds a receiver while it may still get a pushed stream.
     pub(crate) continuing: watch::Sender<()>,
     interrupted: OnceLock<(u64, u64)>,
     /// When a large request last failed for lack of capacity or time.
@@ -93,8 +92,7 @@ pub(crate) struct StreamLimits {
     pub(crate) detached: Pool,
     /// Cancels the oldest of those.
     pub(crate) evict: Notify,
-    /// What a shutdown waits for holds a receiver: a stream that is open, the handler of one that has arrived whole, and a
-    /// parked gRPC response.
+    /// What a shutdown waits for holds a receiver: a stream that is open, and the handler of one that has arrived whole.
     pub(crate) unfinished: watch::Sender<()>,
 }
 
@@ -161,18 +159,15 @@ pub(crate) fn streams_from_peer(max_streams: u32) -> u32 {
 }
 
 fn call_permits(config: &Config) -> Sizes {
-    Sizes::of_calls(config.max_calls, config.max_calls)
+    Sizes::of_calls(config.braked_calls, config.braked_calls)
 }
 
 /// How many bidirectional streams a peer may need at a time.
-pub(crate) fn bidi_streams(config: &Config, extensions: Extensions) -> u32 {
+pub(crate) fn bidi_streams(config: &Config) -> u32 {
     // A handler may keep a stream that the peer has already dropped.
-    let kept = 2 * config.legacy_max_streams;
-    let open = Sizes::of_streams(streams_from_peer(config.legacy_max_streams)).total();
+    let kept = 2 * config.reduced_max_streams;
+    let open = Sizes::of_streams(streams_from_peer(config.reduced_max_streams)).total();
     let within_limits = call_permits(config).total() + open + kept;
-    if !extensions.own_streams {
-        return within_limits;
-    }
     // More than the memory admits, so that a further stream is refused and does not keep calls waiting.
     let within_memory = config.total_memory() / MIN_STREAM_BYTES;
     within_limits + within_memory.min(4 * u64::from(MAX_IN_FLIGHT)) as u32
@@ -268,9 +263,9 @@ impl Limits {
         }
     }
 
-    /// Whether a gRPC call may still become a subscription.
-    pub(crate) fn may_continue(&self) -> bool {
-        !self.continuing.is_closed()
+    /// Whether a gRPC call has a pushed stream, or may still get one. Those take no permit.
+    pub(crate) fn has_pushed_streams(&self) -> bool {
+        !self.continuing.is_closed() || !self.streams.unfinished.is_closed()
     }
 }
 
@@ -284,11 +279,11 @@ impl CallLimits {
             let application = node.application.clone();
             move |change: BrakeChange<'_>| log_brake(&peer, &methods, &application, change)
         };
-        Self::new(Pool::with_brake(call_permits(config), config.max_calls, log), methods, peer)
+        Self::new(Pool::with_brake(call_permits(config), config.braked_calls, log), methods, peer)
     }
 
     fn incoming(config: &Config, peer: &Address) -> Self {
-        let permits = Pool::new(Sizes::of_calls(config.peak_calls, config.peak_calls));
+        let permits = Pool::new(Sizes::of_calls(config.max_calls, config.max_calls));
         Self::new(permits, Arc::default(), peer)
     }
 

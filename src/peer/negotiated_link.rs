@@ -12,10 +12,9 @@ use super::{Peer, PeerCore};
 use crate::backend::{BackendLink, LaneWriter};
 use crate::error::AssociationError;
 use crate::util::tasks::after_ready_tasks;
-use crate::wire::control::{Extensions, Instance, Resume, stream_header};
+use crate::wire::control::{Instance, Resume, stream_header};
 use crate::wire::frame::{next_frame, topic_message};
 use crate::wire::lane::Lane;
-use crate::wire::typed::unpack_frames;
 
 /// How long a writer waits for more tells if its lane holds many small segments, so that the next one is larger.
 const COALESCE: Duration = Duration::from_millis(1);
@@ -29,7 +28,6 @@ pub(crate) struct NegotiatedLink<L> {
     pub(crate) link: L,
     /// The association's tracing span. The spans of its lanes and calls are children of it.
     pub(crate) span: Span,
-    pub(crate) extensions: Extensions,
     /// The peer's instance.
     pub(crate) instance: Instance,
     /// How many lanes the peer uses for its tells.
@@ -87,9 +85,7 @@ impl<L: BackendLink> NegotiatedLink<L> {
                     if has_request(lane, &bytes) {
                         self.peer.context_confirmed().await;
                     }
-                    writer
-                        .write(if self.extensions.packed { bytes } else { unpack_frames(bytes) })
-                        .await?;
+                    writer.write(bytes).await?;
                     if crowded {
                         // quinn is slow with many small segments, and holds a lock meanwhile that gossip needs too.
                         sleep(COALESCE).await;

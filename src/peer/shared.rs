@@ -212,16 +212,12 @@ impl PeerCore {
         let log = self.node.may_log(Instant::now().into_std());
         let peer = self.address.clone();
         match fault {
-            Fault::Handler { lane, error, sink_panicked } => {
+            Fault::Handler { lane, error } => {
                 let error = escape(&error);
                 if log {
                     tracing::warn!(peer = self.unless_in_span(), %lane, %error, "the handler failed on a tell");
                 }
                 self.node.emit(Event::HandlerFailed { peer, lane, error });
-                if sink_panicked {
-                    #[allow(deprecated)]
-                    self.node.emit(Event::SinkPanicked { peer: self.address.clone(), lane });
-                }
             }
             Fault::Stream { name, error } => {
                 let error = escape(&error);
@@ -253,11 +249,6 @@ impl PeerCore {
         self.gossip.close();
         self.lanes.iter().for_each(TellLane::close);
         self.changed.notify_waiters();
-    }
-
-    /// Whether the peer is connected, and runs a release that takes no context.
-    pub(crate) fn lacks_contexts(&self) -> bool {
-        self.status().link.as_ref().is_some_and(|link| !link.extensions().services)
     }
 
     pub(crate) fn limits(&self) -> &Limits {

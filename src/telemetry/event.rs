@@ -165,15 +165,6 @@ pub enum Event {
         /// The handler's error.
         error: String,
     },
-    /// A [`RemoteMessageSink`](crate::RemoteMessageSink) panicked. Follows the [`HandlerFailed`](Event::HandlerFailed)
-    /// of the same tell.
-    #[deprecated(since = "0.1.1", note = "use `HandlerFailed`")]
-    SinkPanicked {
-        /// Who sent the tell.
-        peer: Address,
-        /// In which lane.
-        lane: Lane,
-    },
     /// The peer has stopped acknowledging packets, or a dial to it has failed; see
     /// [`Peer::is_reachable`](crate::Peer::is_reachable). By itself, this closes no connection and loses no tell.
     ///

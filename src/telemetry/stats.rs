@@ -182,9 +182,6 @@ pub struct ConnectionInfo {
     pub certificates: Vec<Vec<u8>>,
     /// The ALPN protocol, such as `cluster-quic/1`. Its number is the wire version.
     pub protocol: String,
-    /// The wire version.
-    #[deprecated(since = "0.1.1", note = "use `protocol`")]
-    pub wire_version: u16,
     /// How many lanes the peer uses to send tells.
     pub tell_lanes: u8,
     /// How many unread bytes per lane the peer accepts: its `stream_window`.
@@ -194,9 +191,7 @@ pub struct ConnectionInfo {
 /// Statistics of the tells to one peer in one lane. At every moment `accepted = acknowledged + lost + queued + in flight`, in
 /// frames and in bytes.
 ///
-/// Bytes are counted as on the wire, including each frame's length prefix. One exception is a `Vec<u8>` in a typed message to a
-/// peer on version 0.1.1. It is counted in its packed encoding although that peer gets another, so the split of those bytes
-/// into acknowledged and lost is approximate.
+/// Bytes are counted as on the wire, including each frame's length prefix.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LaneStats {
@@ -349,9 +344,6 @@ pub struct ReceivedStats {
     pub refused_frames: u64,
     /// Tells for which the handler returned an error or panicked.
     pub handler_failures: u64,
-    /// How many of the handler failures were panics of a [`RemoteMessageSink`](crate::RemoteMessageSink).
-    #[deprecated(since = "0.1.1", note = "use `handler_failures`")]
-    pub sink_panics: u64,
     /// Tells that were received, and are waiting for the handler or being handled.
     pub waiting_frames: u64,
     /// Their bytes.
@@ -359,14 +351,12 @@ pub struct ReceivedStats {
 }
 
 impl ReceivedStats {
-    #[allow(deprecated)]
     pub(crate) fn add(&mut self, other: &Self) {
         self.delivered_frames += other.delivered_frames;
         self.delivered_bytes += other.delivered_bytes;
         self.duplicates += other.duplicates;
         self.refused_frames += other.refused_frames;
         self.handler_failures += other.handler_failures;
-        self.sink_panics += other.sink_panics;
         self.waiting_frames += other.waiting_frames;
         self.waiting_bytes += other.waiting_bytes;
     }

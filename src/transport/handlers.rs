@@ -317,15 +317,6 @@ impl ClusterTransport {
         self.0.handlers.streams.remove(name);
     }
 
-    /// The former name of [`remove_call_and_stream_handlers`](Self::remove_call_and_stream_handlers).
-    #[deprecated(
-        since = "0.1.3",
-        note = "use `remove_handler` or `remove_call_and_stream_handlers`"
-    )]
-    pub fn remove_handlers(&self, name: &str) {
-        self.remove_call_and_stream_handlers(name);
-    }
-
     /// Removes the handler of a declaration, or any other handler or hook that a [`HandlerId`] names. Returns whether one was
     /// set.
     ///

@@ -6,7 +6,6 @@ use crate::config::Config;
 use crate::config::memory::CONNECTION_BYTES;
 use crate::connection::accept::admission::MAX_HANDSHAKES;
 use crate::node_state::buffers::MAX_KEPT;
-use crate::peer::permits::Sizes;
 use crate::wire::frame::{CHUNK, MAX_FRAME, PIECE};
 use crate::wire::lane::{MAX_STREAMS, MAX_TELL_LANES};
 
@@ -38,23 +37,6 @@ impl Config {
     pub fn memory_limit(&self, peers: usize) -> u64 {
         let of_lanes = self.of_lanes(peers.min(self.max_peers) as u64);
         self.memory_range.clamp(of_lanes.min(self.total_with(peers)))
-    }
-
-    /// An estimate in bytes of the memory that calls and byte streams to and from `peers` peers take, in addition to
-    /// [`memory_limit`](Self::memory_limit). It is not an upper bound.
-    ///
-    /// That is the rest of the total, and 64 KiB for each call and stream that this node may start. Unless you set
-    /// `max_calls` and `max_streams`, 256 calls and 128 streams are assumed, although the defaults allow 65 536 of each. The
-    /// result does not include what your callers keep, such as the request of a [`Call`](crate::Call) and its response.
-    #[deprecated(
-        since = "0.1.6",
-        note = "not an upper bound: set `total_memory`, and add what your own calls hold"
-    )]
-    pub fn memory_limit_of_calls(&self, peers: usize) -> u64 {
-        let permits = Sizes::of_calls(self.max_calls, self.max_calls).total()
-            + Sizes::of_streams(self.legacy_max_streams).total();
-        let started = (peers as u64).saturating_mul(u64::from(permits) * CHUNK as u64);
-        started.saturating_add(self.total_with(peers) - self.memory_limit(peers))
     }
 
     /// The worst case without a total: each peer floods all lanes, every handler blocks, and the queues to all peers are full.
@@ -120,16 +102,6 @@ mod tests {
             config.total_memory(256 * MIB).build().unwrap().memory_limit(usize::MAX),
             256 * MIB
         );
-    }
-
-    #[test]
-    #[expect(deprecated)]
-    fn the_limit_of_calls_follows_their_number() {
-        let limit = |calls| {
-            let config = Config::builder("sys").max_calls(calls).build().unwrap();
-            config.memory_limit_of_calls(2) / MIB
-        };
-        assert_eq!(limit(256) - limit(1), 71);
     }
 
     #[test]

@@ -131,8 +131,8 @@ impl ClusterTransport {
     /// Sets a hook that receives this node's *dead letters*: the tells that were accepted for sending and then lost.
     /// [`Topic::decode_dead_letter`](crate::Topic::decode_dead_letter) decodes the message of a topic.
     ///
-    /// [`Event::TellsLost`](crate::Event::TellsLost) counts every lost tell, but two kinds do not reach the hook: tells whose
-    /// handler ran and failed, and tells that a peer on version 0.1.1 or earlier received but did not handle.
+    /// [`Event::TellsLost`](crate::Event::TellsLost) counts every lost tell, but those whose handler ran and failed do not
+    /// reach the hook.
     ///
     /// The hook gets one tell at a time, and the tells of one lane in order. It may block, because it runs on a thread of its
     /// own. Tells that are waiting for the hook use memory beyond the configured budgets. A shutdown waits for the hook until
@@ -149,15 +149,6 @@ impl ClusterTransport {
         hook: impl Fn(DeadLetter<'_>) + Send + Sync + 'static,
     ) -> Result<(), HandlerExists> {
         self.0.registry.dead_letters.hook.set(HandlerId::DeadLetters, Box::new(hook))
-    }
-
-    /// The former name of [`on_dead_letter`](Self::on_dead_letter).
-    #[deprecated(since = "0.1.1", note = "use `on_dead_letter`")]
-    pub fn dead_letters(
-        &self,
-        hook: impl Fn(DeadLetter<'_>) + Send + Sync + 'static,
-    ) -> Result<(), HandlerExists> {
-        self.on_dead_letter(hook)
     }
 
     /// Returns a handle for the peer at `address`. The node remembers the peer, but does not connect to it yet.
@@ -367,7 +358,6 @@ pub(crate) const IN_PROCESS_PORT: u16 = 1;
 pub(crate) fn no_peer<T>(error: PeerError, message: T) -> SendError<T> {
     match error {
         PeerError::ShuttingDown => SendError::ShuttingDown(message),
-        #[allow(deprecated)]
-        error => SendError::Peer { message, source: error.clone(), error },
+        error => SendError::Peer { message, error },
     }
 }

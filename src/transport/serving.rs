@@ -47,7 +47,7 @@ impl ClusterTransport {
     /// [identity](crate::Peer::identity).
     ///
     /// The values travel before the first request of a connection, and again after a change. That request waits one RTT for
-    /// them. A peer on version 0.1.2 or earlier does not get them.
+    /// them.
     ///
     /// The receiver uses the latest values that it has received, even for tells that were queued earlier. So
     /// [`flush`](Self::flush) before you withdraw a value.

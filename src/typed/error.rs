@@ -139,9 +139,7 @@ impl<E> MethodError<E> {
                     | C::ConnectionLost(_)
                     | C::Peer(_)
                     | C::TooMany
-                    | C::TooManySubscriptions
                     | C::NoHandler
-                    | C::Unsupported
             ),
         }
     }

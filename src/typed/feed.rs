@@ -40,9 +40,6 @@ use crate::wire::bidi::Tier;
 /// A node may have 65 536 subscriptions to each peer, if that peer has the [memory](crate::ConfigBuilder::total_memory). They do not
 /// count against `max_streams`.
 ///
-/// With a peer on version 0.1.4 or older, up to 4096 subscriptions share one stream. Each transfers at most 1 MiB per RTT, and
-/// its encoded request may have up to 64 KiB.
-///
 /// # Cancellation and shutdown
 /// The handler's stream is dropped when the subscriber drops its [`Subscription`], the connection ends, or either node shuts
 /// down.
@@ -96,7 +93,7 @@ impl<Q, T, E> Feed<Q, T, E> {
     ///
     /// A [shutdown](ClusterTransport::shutdown) of either node then waits for the feed's subscriptions until the shutdown's
     /// deadline, as it does for calls. So keep reading such a subscription, or drop it. The running handlers of calls and
-    /// streams may still subscribe to it during that wait, on other nodes that are newer than 0.1.4.
+    /// streams may still subscribe to it during that wait, on other nodes.
     ///
     /// ```
     /// use std::time::Duration;
@@ -128,7 +125,7 @@ impl<Q, T, E> Feed<Q, T, E> {
     ///
     /// The server's declaration decides. Set a small value if subscribers [share a queue](crate::manual::guide#feeds).
     /// The stream's rate is at most `bytes` per RTT. The buffers of both nodes may together hold twice `bytes`, 32 KiB and two further
-    /// items, or a `stream_window` with a peer on 0.1.4.
+    /// items.
     #[must_use]
     pub const fn read_ahead(self, bytes: usize) -> Self {
         Self { read_ahead: Some(bytes), ..self }
@@ -203,7 +200,7 @@ impl<Q, T, E> Feed<Q, T, E> {
     }
 
     /// Like [`serve`](Self::serve), but for a stream of `Result`s. The stream's first error ends the subscription, and the
-    /// subscriber gets that error after all earlier items. A subscriber on version 0.1.1 gets it as [`CallError::Failed`].
+    /// subscriber gets that error after all earlier items.
     ///
     /// # Errors
     /// [`HandlerExists`]: this feed already has a handler.
@@ -299,7 +296,7 @@ impl<Q, T, E> Feed<Q, T, E> {
                 })
             })
         };
-        let handler = FeedHandler { is_finite: finite, handle: Box::new(handle) };
+        let handler = FeedHandler { handle: Box::new(handle) };
         node.handlers().feeds.set(RequestKind::Feed, self.name, handler)
     }
 }

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 
 use super::{MethodError, declaration};
 use crate::error::{CallError, HandlerExists};
-use crate::messaging::rpc::call::handler::CallHandler;
+use crate::messaging::rpc::call::handler::{CallHandler, Response};
 use crate::messaging::rpc::call::{Attempts, Call};
 use crate::payload::cbor;
 use crate::peer::Peer;
@@ -21,7 +21,7 @@ use crate::peer::pipeline::table::{Entry, MethodLimit, RequestKind};
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::util::tasks::{poll_budget, use_budget};
 use crate::wire::address::Address;
-use crate::wire::call::{Response, response};
+use crate::wire::call::response;
 use crate::wire::message::Appended;
 
 /// Declares a unary RPC with the request type `Q`, the response type `R` and the application's error type `E`.

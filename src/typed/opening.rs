@@ -245,9 +245,7 @@ impl Plan {
         let request = Request { peer: peer.clone(), name, frame, context, tier, send_by };
         let sending = async {
             let Shape::Feed { finite } = self.shape else { return request.send().await };
-            let compat = self.node.upgrade().map(|node| Arc::clone(&node.handlers().compat));
-            let reader =
-                subscriber::subscribe(request, finite, compat.ok_or(CallError::ShuttingDown)?);
+            let reader = subscriber::subscribe(request, finite);
             Ok((reader.await?, FrameWriter::new(None, &peer.0)))
         };
         let sending = async { Watch::sending(unsent, self.choice).run(sending).await? };

@@ -47,7 +47,7 @@ pub struct Status {
     /// If the error is that of a call which [`node`](Self::node) made, the peer that it called. So if `a` calls `b`, and `b` calls
     /// a dead `c`, then `a` gets the node `b` and the peer `c`.
     ///
-    /// It travels in declarations and in text formats such as JSON. Nodes up to 0.1.3 leave it out.
+    /// It travels in declarations and in text formats such as JSON.
     pub peer: Option<Box<Address>>,
 }
 
@@ -63,7 +63,7 @@ struct Fields<M> {
     peer: Option<Box<Address>>,
 }
 
-/// The same for formats that may have no field names, such as bincode, in which another field would break older nodes.
+/// The same for formats that may have no field names, such as bincode, in which another field would make stored values unreadable.
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "Status")]
 struct FixedFields<M> {
@@ -162,14 +162,12 @@ impl From<CallError> for Status {
 pub(crate) fn code_of(error: &CallError) -> Code {
     use CallError as E;
     match error {
-        E::NoHandler | E::Unsupported => Code::Unimplemented,
+        E::NoHandler => Code::Unimplemented,
         E::Failed(_) | E::Encode(_) | E::Decode(_) | E::TooDeep => Code::Internal,
         E::DeadlinePassed | E::Expired => Code::DeadlineExceeded,
         E::ConnectionLost(_) | E::NotConnected(_) | E::Unreachable { .. } => Code::Unavailable,
         E::ShuttingDown | E::Peer(_) | E::NoMembers => Code::Unavailable,
-        E::TooMany | E::TooManySubscriptions | E::LaneFull(_) | E::TooLarge { .. } => {
-            Code::ResourceExhausted
-        }
+        E::TooMany | E::LaneFull(_) | E::TooLarge { .. } => Code::ResourceExhausted,
         E::QuestionRefused(_) => Code::InvalidArgument,
         E::Refused(_) => Code::PermissionDenied,
         E::Cycle { .. } => Code::Aborted,

@@ -22,7 +22,7 @@ use crate::error::{AssociationError, CallError, HandlerExists, SendError};
 use crate::messaging::tell::dead_letters::DeadLetter;
 use crate::messaging::tell::flush::Unconfirmed;
 use crate::messaging::tell::handler::Handler;
-use crate::payload::cbor::{self, Arrays};
+use crate::payload::cbor;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::outbound::LostTell;
 use crate::peer::pipeline::intercept::Outcome;
@@ -95,7 +95,6 @@ impl<T> Topic<T> {
     /// * [`SendError::Quarantined`]: the peer is [quarantined](Peer::quarantine).
     /// * [`SendError::ShuttingDown`]: this node is shutting down.
     /// * [`SendError::Peer`]: the peer is new, and this node already knows too many peers.
-    /// * [`SendError::Unsupported`]: `node` has a context with values, and the peer's version does not support contexts.
     pub fn tell(
         self,
         node: impl Into<WeakTransport>,
@@ -169,7 +168,7 @@ impl<T> Topic<T> {
     /// * [`Cycle`](CallError::Cycle): the member's handler [is waiting for the caller](Peer::flush). For example, the topic's
     ///   own handler broadcasts to a list that includes its own node.
     ///
-    /// A member on version 0.1.2 reports a refusal as `Failed`. Newer members may do so too if another tell fails just before
+    /// A member may report a refusal as `Failed` if another tell fails just before
     /// or after the message, if the nodes reconnect meanwhile, or if hundreds of tells fail.
     ///
     /// If the message is lost, the next [flush](Peer::flush) to that member also reports the loss.
@@ -189,7 +188,6 @@ impl<T> Topic<T> {
         let encoded = encode(self.name, &node, message, &mut payload.0);
         let send = |member: &Address| {
             let peer = node.peer_or_self(member)?;
-            check_context(&node, &peer.0).map_err(|error| refusal(&error))?;
             encoded.as_ref().map_err(refusal)?;
             peer.0.expire_goodbye();
             let tell = frame(self.name, &payload.0);
@@ -303,17 +301,7 @@ impl<T> Topic<T> {
 }
 
 fn peer(node: &WeakTransport, to: &Address) -> Result<Arc<PeerCore>, SendError<()>> {
-    let peer = node.recent_core_of(to).map_err(|error| no_peer(error, ()))?;
-    check_context(node, &peer).map(|()| peer)
-}
-
-/// An older peer that is not connected yet fails to decode the message instead.
-fn check_context(node: &WeakTransport, to: &PeerCore) -> Result<(), SendError<()>> {
-    if node.context.has_values() && to.lacks_contexts() {
-        Err(SendError::Unsupported(()))
-    } else {
-        Ok(())
-    }
+    node.recent_core_of(to).map_err(|error| no_peer(error, ()))
 }
 
 /// An encoded message on its way into a queue. The thread keeps the memory for its next one.
@@ -342,14 +330,14 @@ impl Drop for Payload {
     }
 }
 
-/// Fills an empty `payload`, and returns serde's [work](cbor::encode_with) on it.
+/// Fills an empty `payload`, and returns serde's [work](cbor::encode_counting) on it.
 fn encode<T: Serialize>(
     topic: &str,
     node: &WeakTransport,
     message: &T,
     payload: &mut BytesMut,
 ) -> Result<usize, SendError<()>> {
-    let encode = |buf: &mut BytesMut| cbor::encode_with(Arrays::Packed, message, buf);
+    let encode = |buf: &mut BytesMut| cbor::encode_counting(message, buf);
     let values = node.context.values();
     match if values.is_empty() {
         encode(payload)
@@ -373,7 +361,6 @@ pub(crate) fn refusal(error: &SendError<()>) -> CallError {
     match error {
         &SendError::TooLarge { len, max, .. } => CallError::TooLarge { len, max },
         SendError::Encode { error, .. } => CallError::Encode(error.clone()),
-        SendError::Unsupported(()) => CallError::Unsupported,
         SendError::Full { scope, .. } => CallError::LaneFull(*scope),
         SendError::Quarantined(()) => {
             CallError::Unreachable { reason: AssociationError::Quarantined, sent: false }

@@ -101,13 +101,8 @@ impl Concurrency {
     /// Ignores further bytes, which later versions may add.
     pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let (max_calls, max_streams) = (bytes.try_get_u32().ok()?, bytes.try_get_u32().ok()?);
-        let spare_calls = bytes.try_get_u32().unwrap_or(Self::unannounced_spares(max_calls));
+        let spare_calls = bytes.try_get_u32().ok()?;
         Some(Self { max_calls, max_streams, spare_calls })
-    }
-
-    /// How many spare calls a node takes that does not say so.
-    pub(crate) fn unannounced_spares(max_calls: u32) -> u32 {
-        max_calls / 8
     }
 }
 
@@ -122,7 +117,6 @@ pub(crate) const NO_HANDLER: u64 = 1;
 pub(crate) const SHUTTING_DOWN: u64 = 2;
 pub(crate) const TOO_MANY: u64 = 3;
 pub(crate) const REFUSED: u64 = 4;
-/// Only for a peer that knows credit.
 pub(crate) const NO_MEMORY: u64 = 5;
 pub(crate) const OWN_CODES: u64 = 256;
 

@@ -12,7 +12,7 @@ use crate::wire::codec::{self, Fields, put_bytes};
 use crate::wire::context::{MAX_CONTEXT, VALUES, Values};
 use crate::wire::frame::{CHUNK, PREFIX, check_len};
 use crate::wire::message::{Appended, Message, SharedPart};
-use crate::wire::typed::{is_error, unpack};
+use crate::wire::typed::is_error;
 
 /// A caller that waits for [`CONTINUE`] first sends so many bytes of its request after the kind.
 pub(crate) const HEADER_BYTES: usize = 1024;
@@ -36,9 +36,8 @@ pub(crate) enum Refusal {
     Failed = 2,
     Undecodable = 3,
     ShuttingDown = 4,
-    /// Older nodes take it for `Failed`, and show its text.
     Overloaded = 5,
-    /// By an interceptor. Older nodes take this for `Failed` too.
+    /// By an interceptor.
     Refused = 6,
 }
 
@@ -98,7 +97,7 @@ const PRIORITY: u16 = 5;
 
 /// How long the extensions of a request may be. Decoding them takes time before anything is known of the call.
 const MAX_EXTENSIONS: usize = 2 * MAX_TRACE + MAX_CONTEXT + 32;
-/// Each part of a trace is shorter. Older nodes read 4096 bytes of extensions.
+/// Each part of a trace is shorter.
 const MAX_TRACE: usize = 2048;
 
 /// Encodes a request. `payload` appends its payload.
@@ -160,26 +159,6 @@ pub(crate) fn set_time_left(request: &mut BytesMut, left: Duration) {
     request[TIME_LEFT].copy_from_slice(&millis.to_be_bytes());
 }
 
-/// [Unpacks](unpack) the typed payload of an encoded request.
-pub(crate) fn unpack_request(request: &mut Message) -> Result<(), FrameError> {
-    let mut fields = Fields::of(&request.buf[TIME_LEFT.end..]);
-    let (_name, _extensions) = (fields.bytes()?, fields.bytes()?);
-    let start = request.buf.len() - fields.rest().len();
-    unpack_from(request, start)
-}
-
-fn unpack_from(encoded: &mut Message, start: usize) -> Result<(), FrameError> {
-    encoded.flatten();
-    if let Some(payload) = unpack(&encoded.buf[start..])? {
-        *encoded = Message::new(|buf| {
-            buf.put_slice(&encoded.buf[PREFIX..start]);
-            buf.put_slice(&payload);
-            Ok(None)
-        })?;
-    }
-    Ok(())
-}
-
 /// Decodes a request without its length and the first byte. `None` if it is malformed.
 pub(crate) fn read_request(message: &[u8]) -> Option<Request<'_>> {
     let (millis, rest) = message.split_first_chunk()?;
@@ -230,32 +209,6 @@ pub(crate) fn response(
         buf.put_u8(OK);
         payload(buf)
     })
-}
-
-/// An encoded response.
-pub(crate) enum Response {
-    Raw(Message),
-    Typed(Message),
-}
-
-impl Response {
-    /// Whether it holds the error of a typed handler.
-    pub(crate) fn is_error(&self) -> bool {
-        matches!(self, Self::Typed(message) if is_error(&message.buf[PREFIX + 1..]))
-    }
-
-    /// The message for a peer that reads `packed` arrays, or not.
-    pub(crate) fn into_message(self, packed: bool) -> Message {
-        match self {
-            Self::Typed(mut message) if !packed => match unpack_from(&mut message, PREFIX + 1) {
-                Ok(()) => message,
-                Err(error) => {
-                    refuse(Refusal::Failed, &format!("cannot encode the response: {error}"))
-                }
-            },
-            Self::Raw(message) | Self::Typed(message) => message,
-        }
-    }
 }
 
 /// Appends a payload of raw bytes to a message's buffer, unless the message would be too large.

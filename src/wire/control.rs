@@ -3,136 +3,26 @@
 //! A control message is a frame like any other: a 4-byte big-endian length, and then at most [`MAX_CONTROL`]
 //! bytes of bincode.
 
+use std::ops::RangeInclusive;
+
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use super::bidi::{Concurrency, Tier};
+use super::bidi::Concurrency;
 use crate::wire::address::{Address, Incarnation};
 use crate::wire::codec;
 use crate::wire::frame::{FrameError, encode_prefixed};
 use crate::wire::lane::{Lane, UnknownLane};
 
-/// The names of all wire versions that this node speaks, for the TLS handshake. The highest comes first, because
-/// the acceptor takes the first of its names that the dialler offers too.
-pub(crate) const ALPN: &[&[u8]] = &[super::flow::ALPN, b"cluster-quic/1"];
+/// The names of all wire versions that this node speaks, for the TLS handshake.
+pub(crate) const ALPN: &[&[u8]] = &[b"cluster-quic/1+flow"];
 
-/// The extension of nodes that accept bidirectional streams, for calls and byte streams.
-pub(crate) const BIDI: u16 = 1;
+/// The extensions that the hello of every association lists. `docs/wire.md` says what they stand for.
+const REQUIRED_EXTENSIONS: RangeInclusive<u16> = 1..=14;
 
-/// The extension of nodes that know every [`Tier`](super::bidi::Tier). It holds their
-/// [`Concurrency`](super::bidi::Concurrency).
-pub(crate) const TIERS: u16 = 2;
-
-/// The extension of nodes that read [`Control::Probe`].
-pub(crate) const PROBES: u16 = 3;
-
-/// The extension of nodes that read gossip topics.
-pub(crate) const TOPICS: u16 = 4;
-
-/// The extension of nodes that read packed arrays in typed payloads.
-pub(crate) const PACKED: u16 = 5;
-
-/// The extension of nodes that read a call's context, an interceptor's refusal and [`Control::Unhandled`].
-pub(crate) const SERVICES: u16 = 6;
-
-/// The extension of nodes that read [`Control::Context`].
-pub(crate) const NODE_CONTEXT: u16 = 7;
-
-/// The extension of nodes that read [`Control::Returned`].
-pub(crate) const REASONS: u16 = 8;
-
-/// The extension of nodes that serve batches of calls, and accept the responses that move out of them.
-pub(crate) const BATCHES: u16 = 9;
-
-/// The extension of nodes that read the refusal of a large request which they have not sent whole, and tell callers to continue.
-const EARLY_REFUSALS: u16 = 10;
-
-/// The extension of nodes that spend the credit of a connection, and so need only the least base window.
-const CREDIT: u16 = 11;
-
-/// The extension of nodes that give each subscription and gRPC stream a byte stream of its own. It holds the
-/// [`Concurrency`](super::bidi::Concurrency) that applies between such nodes. They also read [`Codes::Numbers`].
-pub(crate) const OWN_STREAMS: u16 = 12;
-
-/// The extension of nodes that keep each death watch of an atomr actor, and respond to it reliably. So watchers need not repeat it.
-const KEEPS_WATCHES: u16 = 13;
-
-/// The extension of nodes that respond to a feed's [`Paused`](super::items::Kind::Paused) frame.
-const DEMAND: u16 = 14;
-
-/// The extensions that say nothing, and are listed only beside a flow stream.
-pub(crate) const LATER_EXTENSIONS: [u16; 11] = [
-    PROBES,
-    TOPICS,
-    PACKED,
-    SERVICES,
-    NODE_CONTEXT,
-    REASONS,
-    BATCHES,
-    EARLY_REFUSALS,
-    CREDIT,
-    KEEPS_WATCHES,
-    DEMAND,
-];
-
-/// Which of these extensions a peer has.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Extensions {
-    pub(crate) bidi: bool,
-    tiers: bool,
-    pub(crate) probes: bool,
-    pub(crate) topics: bool,
-    pub(crate) packed: bool,
-    pub(crate) services: bool,
-    pub(crate) node_context: bool,
-    pub(crate) reasons: bool,
-    pub(crate) batches: bool,
-    pub(crate) early_refusals: bool,
-    pub(crate) credit: bool,
-    pub(crate) own_streams: bool,
-    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
-    pub(crate) keeps_watches: bool,
-    pub(crate) demand: bool,
-}
-
-impl Extensions {
-    pub(crate) fn of(hello: &Greeting, has_flow_stream: bool) -> Self {
-        let has = |id| has_flow_stream && hello.extension(id).is_some();
-        Self {
-            bidi: hello.extension(BIDI).is_some(),
-            tiers: hello.extension(TIERS).and_then(Concurrency::decode).is_some(),
-            probes: has(PROBES),
-            topics: has(TOPICS),
-            packed: has(PACKED),
-            services: has(SERVICES),
-            node_context: has(NODE_CONTEXT),
-            reasons: has(REASONS),
-            batches: has(BATCHES),
-            early_refusals: has(EARLY_REFUSALS),
-            credit: has(CREDIT),
-            own_streams: has(OWN_STREAMS),
-            keeps_watches: has(KEEPS_WATCHES),
-            demand: has(DEMAND),
-        }
-    }
-
-    pub(crate) fn codes(self) -> Codes {
-        if self.own_streams { Codes::Numbers } else { Codes::Sentences }
-    }
-
-    /// `tier`, as far as the peer knows it.
-    pub(crate) fn tier(self, tier: Tier) -> Tier {
-        if self.tiers || tier == Tier::Reserved { tier } else { Tier::OUTERMOST }
-    }
-}
-
-/// How a peer is told the cause of a refusal, or of the end of a stream or a connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Codes {
-    Numbers,
-    /// Nodes up to 0.1.4 know some causes only by their exact text, so those texts never change.
-    Sentences,
-}
+/// The two of them that have a content, which is the node's [`Concurrency`]. Only the second one is read.
+const TIERS: u16 = 2;
+const CONCURRENCY: u16 = 12;
 
 /// The greatest length of a control message in bytes, without its length prefix.
 pub(crate) const MAX_CONTROL: usize = 8 * 1024;
@@ -173,15 +63,26 @@ pub(crate) struct Greeting {
 
 impl Greeting {
     /// What the sender says in extension `id`. `None` if it does not list the extension.
-    pub(crate) fn extension(&self, id: u16) -> Option<&[u8]> {
+    fn extension(&self, id: u16) -> Option<&[u8]> {
         self.extensions.iter().find(|(listed, _)| *listed == id).map(|(_, content)| &content[..])
+    }
+
+    /// The first extension that an association requires, and that the sender lacks.
+    pub(crate) fn missing_extension(&self) -> Option<u16> {
+        let unlisted = REQUIRED_EXTENSIONS.into_iter().find(|id| self.extension(*id).is_none());
+        unlisted.or_else(|| self.concurrency().is_none().then_some(CONCURRENCY))
+    }
+
+    /// The sender's limits. `None` only if an extension is [missing](Self::missing_extension).
+    pub(crate) fn concurrency(&self) -> Option<Concurrency> {
+        Concurrency::decode(self.extension(CONCURRENCY)?)
     }
 }
 
-/// The extensions that this node lists in every hello: an id, and what the extension says. A feature that not
-/// every node has gets an extension, and is used only with a peer that lists it too.
-pub(crate) fn extensions() -> Vec<(u16, Vec<u8>)> {
-    vec![(BIDI, Vec::new())]
+/// The extensions that a node with these limits lists: an id, and what the extension says.
+pub(crate) fn extensions(limits: Concurrency) -> Vec<(u16, Vec<u8>)> {
+    let content = |id| if matches!(id, TIERS | CONCURRENCY) { limits.encode() } else { Vec::new() };
+    REQUIRED_EXTENSIONS.map(|id| (id, content(id))).collect()
 }
 
 /// One life of a node, as one peer sees it. Sequence numbers and dial numbers count within an instance.
@@ -237,11 +138,8 @@ pub(crate) enum Control {
         bytes: u64,
     },
     Probe(Probe),
-    /// No handler has run for the tells from the first number of each pair to before the second. It comes before their `Ack`.
-    Unhandled {
-        lane: Lane,
-        runs: Vec<(u64, u64)>,
-    },
+    /// Holds a number that no message has. It is never sent.
+    Unassigned,
     /// The encoded values that every request of the sender has from now on.
     Context {
         version: u64,
@@ -251,7 +149,8 @@ pub(crate) enum Control {
     ContextSeen {
         version: u64,
     },
-    /// Replaces `Unhandled` for one run of tells, and says why. `refusal` is a [`Refusal`](super::call::Refusal).
+    /// No handler has run for the tells from the first number of `run` to before the second. `refusal` is a
+    /// [`Refusal`](super::call::Refusal). The message comes before their `Ack`.
     Returned {
         lane: Lane,
         run: (u64, u64),
@@ -266,8 +165,8 @@ pub(crate) enum Control {
 /// How many messages there are in [`Control`]. Greater numbers are [`Control::Unknown`].
 const MESSAGES: u32 = 10;
 
-/// So many runs fit into a [`Control::Unhandled`].
-pub(crate) const MAX_RUNS: usize = 400;
+/// The number of [`Control::Unassigned`].
+const UNASSIGNED: u32 = 6;
 
 /// Says that a tell handler of the sender waits for the receiver's handlers. A probe that returns to the wait where it
 /// began has found a deadlock.
@@ -328,8 +227,8 @@ impl Control {
             return Err(FrameError::TooLarge { len: bytes.len(), max: MAX_CONTROL });
         }
         match codec::split_tag(bytes)? {
-            (0..MESSAGES, _) => codec::decode(bytes),
-            _ => Ok(Self::Unknown),
+            (UNASSIGNED | MESSAGES.., _) => Ok(Self::Unknown),
+            _ => codec::decode(bytes),
         }
     }
 }
@@ -394,7 +293,6 @@ mod tests {
             Control::Goodbye { reason: GoodbyeReason::Idle },
             Control::Failed { lane: Lane::Tell(3), tells: 2, bytes: 300 },
             Control::Probe(largest_probe()),
-            Control::Unhandled { lane: Lane::Tell(1), runs: vec![(u64::MAX, u64::MAX); MAX_RUNS] },
             Control::Context {
                 version: u64::MAX,
                 values: vec![7; crate::wire::context::MAX_NODE_CONTEXT],
@@ -412,6 +310,22 @@ mod tests {
     }
 
     #[test]
+    fn each_required_extension_is_missed() {
+        let concurrency = Concurrency { max_calls: 1, max_streams: 2, spare_calls: 3 };
+        let complete = Greeting { extensions: extensions(concurrency), ..hello() };
+        assert_eq!(complete.missing_extension(), None);
+        assert_eq!(complete.concurrency(), Some(concurrency));
+        for id in 1..=14 {
+            let mut hello = complete.clone();
+            hello.extensions.retain(|(listed, _)| *listed != id);
+            assert_eq!(hello.missing_extension(), Some(id));
+        }
+        let mut truncated = complete;
+        truncated.extensions.iter_mut().for_each(|(_, content)| content.truncate(11));
+        assert_eq!(truncated.missing_extension(), Some(CONCURRENCY));
+    }
+
+    #[test]
     fn a_lane_continues_where_the_receiver_says_and_lanes_of_a_later_version_are_ignored() {
         let hello = hello();
         let next = hello.resume.unwrap().next_of(hello.instance, Lane::Tell(2));
@@ -421,6 +335,8 @@ mod tests {
     #[test]
     fn messages_and_reasons_of_a_later_version_do_no_harm() {
         assert_eq!(Control::decode(&[MESSAGES as u8, 1, 2, 3]), Ok(Control::Unknown));
+        assert_eq!(body(&Control::Unassigned), [UNASSIGNED as u8]);
+        assert_eq!(Control::decode(&[UNASSIGNED as u8, 1, 2, 3]), Ok(Control::Unknown));
         let goodbye = Control::Goodbye { reason: GoodbyeReason::ShutDown };
         assert_eq!(
             (Control::decode(&[3, 0]), Control::decode(&[3, 9])),

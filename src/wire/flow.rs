@@ -4,16 +4,13 @@ use bytes::{Buf, BufMut};
 
 use super::parts::Token;
 
-/// The ALPN name of wire version 1 with a flow stream.
-pub(crate) const ALPN: &[u8] = b"cluster-quic/1+flow";
-
-/// The window of every stream until the receiver has sent [`Message::BaseWindow`]. A hello fits.
+/// The base window, which every stream has without credit. A hello fits.
 pub(crate) const INITIAL_WINDOW: u64 = 16 * 1024;
 
 /// The most that a stream's window grows: enough for 1 Gbit/s at an RTT of 500 ms.
 pub(crate) const MAX_EXTRA: u64 = 64 * 1024 * 1024;
 
-/// A dialler that begins its initial destination connection id with this asks for wide QUIC windows.
+/// A dialler begins its initial destination connection id with this. Otherwise an acceptor may give it narrow QUIC windows.
 pub(crate) const WIDE_PREFIX: &[u8] = b"cq1+flow";
 
 /// The length of every message: a kind and two numbers.
@@ -21,8 +18,6 @@ pub(crate) const LEN: usize = 17;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Message {
-    /// How many unread bytes the sender of this message accepts in each stream.
-    BaseWindow { bytes: u64 },
     /// The application has read the stream up to `offset`.
     Consumed { stream: u64, offset: u64 },
     /// A handler has accepted the byte stream, or the node has refused it with this code, which is not 0.
@@ -48,7 +43,6 @@ pub(crate) enum Message {
 impl Message {
     pub(crate) fn encode(self, buf: &mut impl BufMut) {
         let (kind, stream, value) = match self {
-            Self::BaseWindow { bytes } => (0, 0, bytes),
             Self::Consumed { stream, offset } => (1, stream, offset),
             Self::Verdict { stream, verdict } => (2, stream, verdict.err().unwrap_or(0)),
             Self::Request { stream, extra } => (3, stream, extra),
@@ -69,7 +63,6 @@ impl Message {
     pub(crate) fn decode(bytes: &[u8; LEN]) -> Option<Self> {
         let mut bytes = &bytes[..];
         Some(match (bytes.get_u8(), bytes.get_u64(), bytes.get_u64()) {
-            (0, _, bytes) => Self::BaseWindow { bytes },
             (1, stream, offset) => Self::Consumed { stream, offset },
             (2, stream, 0) => Self::Verdict { stream, verdict: Ok(()) },
             (2, stream, code) => Self::Verdict { stream, verdict: Err(code) },

@@ -92,13 +92,6 @@ impl Message {
         Some(&mut self.shared.as_mut()?.bytes)
     }
 
-    /// Copies the shared part into the buffer.
-    pub(crate) fn flatten(&mut self) {
-        if let Some(shared) = self.shared.take() {
-            shared.copy_into(&mut self.buf);
-        }
-    }
-
     /// All its bytes, in order.
     pub(crate) fn parts(&self) -> [&[u8]; 3] {
         let Some(shared) = &self.shared else { return [&self.buf, &[], &[]] };

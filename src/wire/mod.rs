@@ -6,7 +6,6 @@
 //!   is a `message`.
 //! * `codec` is bincode, `typed` is the envelope of a typed payload, and `context` has the values of a request.
 //! * `flow` is the flow stream, `parts` are the datagrams of a large packet, and `tcp` frames packets for TCP.
-//! * `first_release` recognizes nodes from before wire version 1.
 
 pub(crate) mod address;
 pub(crate) mod batch;
@@ -15,7 +14,6 @@ pub(crate) mod call;
 pub(crate) mod codec;
 pub(crate) mod context;
 pub(crate) mod control;
-pub(crate) mod first_release;
 pub(crate) mod flow;
 pub(crate) mod frame;
 pub(crate) mod items;

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use miniz_oxide::deflate::compress_to_vec_zlib;
 use miniz_oxide::inflate::{DecompressError, decompress_to_vec_zlib_with_limit};
 
-pub(crate) use self::unpack::{unpack, unpack_frames, unpack_tell};
+pub(crate) use self::unpack::{unpack, unpack_tell};
 use super::codec::Fields;
 use super::context::Values;
 use super::frame::{RemoteTellRef, TELL_BYTE, topic_message};
@@ -20,7 +20,7 @@ pub(crate) const MAGIC: [u8; 3] = [0xd9, 0xd9, 0xf7];
 pub(crate) const PACKED_MAGIC: [u8; 3] = [0xd9, 0xd9, 0xf6];
 /// Tag 64 (RFC 8746) marks a byte string that stands for an array of its bytes.
 pub(crate) const PACKED_ARRAY: [u8; 2] = [0xd8, 64];
-/// After [`MAGIC`]: tag 55797, an array of two, and the head of a byte string. An older node decodes no such message.
+/// After [`MAGIC`]: tag 55797, an array of two, and the head of a byte string.
 const CONTEXT: [u8; 5] = [0xd9, 0xd9, 0xf5, 0x82, 0x59];
 /// In CBOR: a byte string whose length takes four bytes.
 const LONG_BYTE_STRING: u8 = 0x5a;

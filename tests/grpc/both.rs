@@ -187,8 +187,8 @@ over_both! {
         sender.send(message.clone()).unwrap();
         drop(sender);
         let whole = case.client.download(with_metadata(message)).await.unwrap();
-        let parked = case.client.download(with_metadata(sleeping(&[314_159], 5))).await.unwrap();
-        for response in [duplex, whole, parked] {
+        let pushed = case.client.download(with_metadata(sleeping(&[314_159], 5))).await.unwrap();
+        for response in [duplex, whole, pushed] {
             echoed(response.metadata());
             let mut responses = response.into_inner();
             assert_eq!(sizes(&mut responses).await.unwrap(), [314_159]);

@@ -7,7 +7,7 @@ mod data;
 mod endpoint;
 mod node;
 mod pair;
-mod parked;
+mod pushed;
 
 use std::time::Duration;
 

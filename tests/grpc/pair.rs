@@ -1,6 +1,5 @@
 //! A client on the node `a` and a server on the node `b`, in a simulated network.
 
-use cluster_quic::bench_support::with_extensions_of_0_1_4;
 use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::tonic::{Channel, serve};
 use cluster_quic::{ClusterTransport, Config, ConfigBuilder};
@@ -8,10 +7,7 @@ use interop::TestClient;
 
 use super::*;
 
-pub(crate) type Adapt = fn(ConfigBuilder) -> ConfigBuilder;
-
-/// A server that pushes its streams, and one that parks them.
-pub(crate) const RELEASES: [Adapt; 2] = [|config| config, with_extensions_of_0_1_4];
+type Adapt = fn(ConfigBuilder) -> ConfigBuilder;
 
 pub(crate) struct Pair {
     pub(crate) simulation: Simulation,
@@ -28,11 +24,6 @@ pub(crate) fn start(simulation: &Simulation, host: &str) -> ClusterTransport {
 impl Pair {
     pub(crate) fn new(link: Link) -> Self {
         Self::with_server(link, |config| config)
-    }
-
-    /// With a server that parks its streams, as release 0.1.4 does.
-    pub(crate) fn parking() -> Self {
-        Self::with_server(Link::new().delay(MS(1)), with_extensions_of_0_1_4)
     }
 
     pub(crate) fn with_server(link: Link, adapt: Adapt) -> Self {

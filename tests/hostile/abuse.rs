@@ -115,7 +115,7 @@ async fn a_peer_that_reads_nothing_holds_its_lanes_budgets_and_no_more() {
 
 /// How many of these the other side still holds. One that it has given up, without being heard, looks open from
 /// here; only what it holds is acknowledged.
-async fn held(connections: &[quinn::Connection]) -> usize {
+async fn held(connections: &[Link]) -> usize {
     let mut asked = JoinSet::new();
     for connection in connections {
         let opening = connection.clone();
@@ -142,7 +142,7 @@ async fn one_host_that_connects_and_says_nothing_keeps_no_other_out() {
     for _ in 0..SILENT {
         let connecting = endpoint.connect(victim.socket_address(), HOST).unwrap();
         dials.spawn(async move {
-            let connection = connecting.await?;
+            let connection = Link::new(connecting.await?);
             // The first byte of a greeting, so that further streams are none.
             let mut greeting = connection.open_uni().await?;
             let _ = greeting.write_all(&[CONTROL]).await;

@@ -29,6 +29,9 @@ async fn greetings_that_are_refused() {
         (Hello { address: "nonsense".into(), ..base.clone() }, PROTOCOL),
         // Meant for another node than this one.
         (Hello { to: "akka.quic://other@127.0.0.1:1".into(), ..base.clone() }, CLAIM),
+        // It lacks an extension, or the content of one.
+        (Hello { extensions: base.extensions[..13].to_vec(), ..base.clone() }, VERSION),
+        (Hello { extensions: (1..=14).map(|id| (id, vec![])).collect(), ..base.clone() }, VERSION),
         (Hello { lanes: 0, ..base.clone() }, PROTOCOL),
         (Hello { lanes: 200, ..base.clone() }, PROTOCOL),
     ];
@@ -88,7 +91,7 @@ async fn first_words_that_are_no_greeting() {
         (CONTROL, vec![0, 0, 0, 0]),
         (CONTROL, vec![0xff; 8]),
         // A message within the frame limit, but not within that of control messages.
-        (CONTROL, [&(1_u32 << 20).to_be_bytes()[..], &[0; 20_000]].concat()),
+        (CONTROL, [&(1_u32 << 20).to_be_bytes()[..], &[0; 10_000]].concat()),
         // A tell before the greeting.
         (TELL, framed(&ClusterFrame::<()>::RemoteTell(tell("/early")).encode().unwrap())),
         (77, vec![]),
@@ -213,10 +216,10 @@ async fn frames_that_cannot_be_decoded_cost_nothing_else() {
             "tell 0 lane: gossip in the wrong lane",
         ),
         (
-            "a tell in the gossip lane",
+            "a tell in the gossip lane, which looks like a topic's gossip",
             GOSSIP,
             framed(&good),
-            "gossip lane: a tell in the wrong lane",
+            "gossip lane: cannot be decoded: topic `/user/good`: it has no handler",
         ),
         ("another gossip type", GOSSIP, framed(&[0, 200]), "gossip lane: cannot be decoded"),
     ];

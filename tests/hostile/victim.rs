@@ -10,7 +10,7 @@ use cluster_quic::{
 };
 pub(crate) use kit::HOST;
 use kit::raw::{self, ALPN, client_config};
-pub(crate) use kit::raw::{Hello, TELL, encode, framed};
+pub(crate) use kit::raw::{Hello, Link, TELL, encode, framed};
 use kit::{LIMIT, event, incoming_refused};
 use quinn::{Connection, ConnectionError, Endpoint, RecvStream, SendStream};
 use serde::Deserialize;
@@ -74,8 +74,8 @@ impl Victim {
     }
 
     /// A raw connection with a certificate of the cluster's CA.
-    pub(crate) async fn connect(&self) -> Connection {
-        self.endpoint.connect(self.socket_address(), HOST).unwrap().await.unwrap()
+    pub(crate) async fn connect(&self) -> Link {
+        Link::new(self.endpoint.connect(self.socket_address(), HOST).unwrap().await.unwrap())
     }
 
     pub(crate) fn socket_address(&self) -> SocketAddr {
@@ -83,7 +83,7 @@ impl Victim {
     }
 
     /// A connection that has greeted as `hello` says.
-    pub(crate) async fn greet(&self, hello: &Hello) -> Connection {
+    pub(crate) async fn greet(&self, hello: &Hello) -> Link {
         let connection = self.connect().await;
         // Open for as long as the connection, which a finished control lane would end.
         let greeting = open(&connection, CONTROL, &control(&self.addressed(hello))).await;
@@ -103,7 +103,7 @@ impl Victim {
     }
 
     /// A connection that was accepted.
-    pub(crate) async fn accepted(&mut self, hello: &Hello) -> Connection {
+    pub(crate) async fn accepted(&mut self, hello: &Hello) -> Link {
         let connection = self.greet(hello).await;
         let answer = connection.accept_uni().await.expect("the answer to a good greeting");
         self.answers.push(answer);
@@ -192,6 +192,7 @@ pub(crate) async fn closed(connection: &Connection) -> (u64, Duration) {
 
 pub(crate) const WAITED_TOO_LONG: u64 = 4;
 pub(crate) const PROTOCOL: u64 = 5;
+pub(crate) const VERSION: u64 = 6;
 pub(crate) const CLUSTER: u64 = 7;
 pub(crate) const CLAIM: u64 = 8;
 pub(crate) const STALE: u64 = 9;

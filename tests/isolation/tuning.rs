@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use cluster_quic::bench_support::with_extensions_of_0_1_4;
+use cluster_quic::bench_support::without_credit;
 use cluster_quic::simulation::Simulation;
 use cluster_quic::simulation::unstable::{Pipe, PipeId};
 use cluster_quic::{
@@ -152,7 +152,7 @@ async fn without_credit_a_stream_s_window_grows_and_shrinks_when_idle() {
         ahead
     }
 
-    let path = Path::with(100, 60, [false; 2], with_extensions_of_0_1_4(Config::builder("tuning")));
+    let path = Path::with(100, 60, [false; 2], without_credit(Config::builder("tuning")));
     let (mut ours, mut theirs) = path.stream().await;
     let (sent, mut received) = (vec![0; 12 << 20], vec![0; 12 << 20]);
     tokio::try_join!(ours.write_all(&sent), theirs.read_exact(&mut received)).unwrap();
@@ -161,5 +161,5 @@ async fn without_credit_a_stream_s_window_grows_and_shrinks_when_idle() {
     sleep(6 * SECOND).await;
     // Less than an RTT, so that no new grant arrives.
     let shrunk = window(&mut ours, &mut theirs, SECOND / 50).await;
-    assert!((BASE / 2..=BASE).contains(&shrunk), "{shrunk}");
+    assert_eq!(shrunk, 16 * 1024, "the base window");
 }

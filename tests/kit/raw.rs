@@ -1,5 +1,7 @@
 //! Hostile or broken peers: QUIC endpoints that can use bad certificates and send any bytes.
 
+mod link;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -19,9 +21,10 @@ use serde::Serialize;
 use crate::HOST;
 use crate::ed25519::Ca;
 use crate::pki::Leaf;
+pub use link::{Flow, Link};
 
 /// The name of the protocol in the TLS handshake. The functions below take several names, with a space between.
-pub const ALPN: &str = "cluster-quic/1";
+pub const ALPN: &str = "cluster-quic/1+flow";
 
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::aws_lc_rs::default_provider())
@@ -77,7 +80,7 @@ pub async fn dial(
     ca: &Ca,
     certificate: Option<&Leaf>,
     alpn: &str,
-) -> (Endpoint, Result<Connection, ConnectionError>) {
+) -> (Endpoint, Result<Link, ConnectionError>) {
     let transport = TransportConfig::default();
     dial_with(network, [from, to], ca, certificate, alpn, transport).await
 }
@@ -90,12 +93,12 @@ pub async fn dial_with(
     certificate: Option<&Leaf>,
     alpn: &str,
     transport: TransportConfig,
-) -> (Endpoint, Result<Connection, ConnectionError>) {
+) -> (Endpoint, Result<Link, ConnectionError>) {
     let mut config = client_config(&ca.pem, certificate, alpn);
     config.transport_config(Arc::new(transport));
     let endpoint = endpoint(network, from, None);
     let connected = endpoint.connect_with(config, to, HOST).unwrap().await;
-    (endpoint, connected)
+    (endpoint, connected.map(Link::new))
 }
 
 /// Accepts connections at the address `at`, with the given certificate, and drops them. Diallers need a certificate
@@ -157,9 +160,17 @@ impl Hello {
             lanes: 4,
             stream_window: 1 << 20,
             resume: None,
-            extensions: Vec::new(),
+            extensions: extensions(),
         }
     }
+}
+
+/// All that a node requires. Two of them carry the limits for calls and streams.
+fn extensions() -> Vec<(u16, Vec<u8>)> {
+    let limits = [1024_u32; 3].map(u32::to_be_bytes).concat();
+    (1..=14)
+        .map(|id| (id, if matches!(id, 2 | 12) { limits.clone() } else { Vec::new() }))
+        .collect()
 }
 
 /// The incarnation and session of the node that is greeted, and the next frame that is expected in each lane.
@@ -225,16 +236,14 @@ pub async fn greet(connection: &Connection, hello: &Hello) {
     write(connection, &greeting(hello)).await;
 }
 
-/// Accepts the next connection, and answers its greeting with `accepted`.
-pub async fn accept(endpoint: &Endpoint, accepted: &Hello) -> Connection {
-    // The node cancels its first dial when it finds no flow stream.
-    let (connection, mut control) = loop {
-        if let Ok(connection) = endpoint.accept().await.unwrap().await
-            && let Ok(control) = connection.accept_uni().await
-        {
-            break (connection, control);
+/// Accepts the next connection whose handshake succeeds, and answers its greeting with `accepted`.
+pub async fn accept(endpoint: &Endpoint, accepted: &Hello) -> Link {
+    let connection = loop {
+        if let Ok(connection) = endpoint.accept().await.unwrap().await {
+            break Link::new(connection);
         }
     };
+    let mut control = connection.accept_uni().await.unwrap();
     control.read_exact(&mut [0; 9]).await.unwrap();
     // Dropping the stream would stop the node's control lane.
     std::mem::forget(control);

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use cluster_quic::bench_support::with_extensions_of_0_1_4;
 use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{
     CertificateProblem, ClusterSecret, Config, DevCa, Duplex, Event, Identity, IdentityError,
@@ -266,22 +265,6 @@ async fn last_step_of_a_rotation_says_that_trust_was_withdrawn() {
         }
         let error = stream.echo().await.unwrap_err().to_string();
         assert!(error.contains("trust was withdrawn"), "{error}");
-    }
-}
-
-/// Release 0.1.4 would take any other reason for an unknown issuer.
-#[tokio::test(start_paused = true)]
-async fn older_peer_hears_of_a_wrong_secret_when_trust_is_withdrawn() {
-    let (bed, old, new) = (Testbed::new(Pipe::default()), generate(), generate());
-    let older = bed.node(&identity(&format!("{old} {new}")), with_extensions_of_0_1_4);
-    let newer = start(&bed, &identity(&format!("{old} {new}")));
-    bed.join(&older, &newer);
-    let mut streams = [Lasting::open(&older, &newer).await, Lasting::open(&newer, &older).await];
-    newer.renew(&identity(&new)).unwrap();
-    sleep(Duration::from_secs(10)).await;
-    for (stream, cause) in streams.iter_mut().zip(["wrong cluster secret", "trust was withdrawn"]) {
-        let error = stream.echo().await.unwrap_err().to_string();
-        assert!(error.contains(cause), "{error}");
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use cluster_quic::bench_support::with_extensions_of_0_1_4;
+use cluster_quic::bench_support::without_credit;
 use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::{
     ByteStream, ClusterTransport, Config, ConfigBuilder, Feed, Method, StreamError,
@@ -216,7 +216,7 @@ async fn a_callee_says_that_a_batch_waits_for_earlier_ones() {
 async fn a_node_says_why_a_slow_reader_gets_no_larger_window() {
     let (log, _guard) = Log::begin(tracing::Level::DEBUG);
     // Without credit for the whole connection, each stream asks for its own window.
-    let config = |name| with_extensions_of_0_1_4(Config::builder(name));
+    let config = |name| without_credit(Config::builder(name));
     let (_simulation, [writer, reader]) = simulated(["sys"; 2].map(config));
     ask_for_stats_at_each_decision(&log, &writer, &reader);
     let read_slowly = async |mut stream: ByteStream| {

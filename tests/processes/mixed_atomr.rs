@@ -1,4 +1,4 @@
-//! atomr's actors and daemon on a node of 0.1.5, against the present code.
+//! atomr's actors and daemon on a node of the latest release, against the present code.
 
 use std::time::Duration;
 
@@ -9,12 +9,12 @@ use cluster_quic::{ClusterTransport, Config, DevCa};
 use kit::Folder;
 use tokio::time::{sleep, timeout};
 
-use super::{LIMIT, ReleaseProcess, V0_1_5, in_each_mix_with};
+use super::{LIMIT, OLD, ReleaseProcess, in_each_mix_over};
 
 #[test]
 #[ignore = "run by .ci/mixed-versions"]
 fn actors_reply_in_order() {
-    in_each_mix_with(V0_1_5, "actors", |sender, receiver| {
+    in_each_mix_over("actors", |sender, receiver| {
         receiver.run("spawn echo");
         sender.run("echo echo");
     });
@@ -23,7 +23,7 @@ fn actors_reply_in_order() {
 #[test]
 #[ignore = "run by .ci/mixed-versions"]
 fn death_watch_reports_missing_and_stopped_actors() {
-    in_each_mix_with(V0_1_5, "actors", |watcher, target| {
+    in_each_mix_over("actors", |watcher, target| {
         for name in ["first", "second", "living"] {
             target.run(&format!("spawn {name}"));
             watcher.run(&format!("watch {name}"));
@@ -42,7 +42,7 @@ fn death_watch_reports_missing_and_stopped_actors() {
 #[test]
 #[ignore = "run by .ci/mixed-versions"]
 fn death_watch_survives_reconnects() {
-    in_each_mix_with(V0_1_5, "actors", |watcher, target| {
+    in_each_mix_over("actors", |watcher, target| {
         for name in ["first", "second", "living"] {
             target.run(&format!("spawn {name}"));
             watcher.run(&format!("watch {name}"));
@@ -74,7 +74,7 @@ async fn a_cluster_joins_daemons_admits_one_and_leaves() {
     let node = ClusterTransport::bind(config, &identity).unwrap();
     let own = node.address().to_string();
     let [(seed, seed_address), (joiner, joiner_address)] = [(); 2].map(|()| {
-        let (daemon, address) = ReleaseProcess::start_over("daemon", V0_1_5, &certs, "demo");
+        let (daemon, address) = ReleaseProcess::start_over("daemon", OLD, &certs, "demo");
         daemon.run(&own);
         (daemon, address)
     });

@@ -109,7 +109,7 @@ fn client_hello(folder: &Folder) -> Vec<u8> {
         .unwrap()
         .with_root_certificates(roots)
         .with_no_client_auth();
-    tls.alpn_protocols = vec![b"cluster-quic/1".to_vec()];
+    tls.alpn_protocols = vec![kit::raw::ALPN.into()];
     // `initial_source_connection_id`, alone.
     let parameters = [&[0x0f, 8], &SOURCE_ID[..]].concat();
     let name = "127.0.0.1".try_into().unwrap();

@@ -23,7 +23,6 @@ mod nodes;
 mod outages;
 mod program;
 mod saturation;
-mod shared_feeds;
 mod shortage;
 mod stalled;
 mod stream_handlers;

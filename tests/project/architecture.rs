@@ -121,7 +121,6 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
         "transport",
         "messaging/rpc/stream.rs",
         "messaging/rpc/feed/",
-        "messaging/rpc/compat/",
         "messaging/rpc/subscriber.rs",
         "messaging/rpc/typed_stream/frames.rs",
         "messaging/rpc/typed_stream/writer.rs",
@@ -152,6 +151,7 @@ fn selects_are_biased() {
         ["backend/quic/socket/", "adapters/atomr", "adapters/chitchat", "adapters/openraft"];
     for (file, code) in CODE.iter().filter(|(file, _)| !exempt.iter().any(|e| file.starts_with(e)))
     {
+        let code = code.replace("cfg_select!", "");
         let mut bodies = code.split("select! {").skip(1);
         assert!(bodies.all(|body| body.trim_start().starts_with("biased;")), "{file}");
     }

@@ -61,8 +61,7 @@ fn the_defaults_in_the_table_are_the_defaults() {
     let defaults = format!("{:?}", Config::builder("sys").build().unwrap());
     let fields = defaults.trim_start_matches("Config { ").trim_end_matches(" }");
     for (option, told) in rows() {
-        let field = if option == "max_calls" { "peak_calls" } else { &option };
-        let value = fields.split_once(&format!("{field}: ")).map_or("", |(_, rest)| rest);
+        let value = fields.split_once(&format!("{option}: ")).map_or("", |(_, rest)| rest);
         let value = value.split(", ").next().unwrap_or_default();
         let value = value.trim_start_matches("Some(").trim_end_matches(')');
         let is = match option.as_str() {

@@ -5,9 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use atomr_core::actor::ActorSystem;
-use cluster_quic::bench_support::{
-    large_packets_from, with_extensions_of_0_1_4, without_call_batches,
-};
+use cluster_quic::bench_support::{large_packets_from, without_call_batches};
 use cluster_quic::group::Group;
 use cluster_quic::observability::LargePackets;
 use cluster_quic::{
@@ -38,8 +36,7 @@ pub(crate) fn config(life: Life) -> ConfigBuilder {
     let config = large_packets_from(config, 3e6).defer_serving().max_peers(surge::MAX_PEERS);
     let has_batches =
         life.member + 1 < MEMBERS && std::env::var_os("CLUSTER_QUIC_NO_BATCHES").is_none();
-    let config =
-        if has_batches { config } else { with_extensions_of_0_1_4(without_call_batches(config)) };
+    let config = if has_batches { config } else { without_call_batches(config) };
     let config = if life.member == 0 { config.total_memory(256 << 20) } else { config };
     if life.stock_buffers { config.socket_buffer(212_992) } else { config }
 }

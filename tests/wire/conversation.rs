@@ -64,6 +64,10 @@ fn step(block: &Block) -> Step {
 }
 
 impl Step {
+    fn has_frames(&self) -> bool {
+        !matches!(&*self.lane, "control" | "flow")
+    }
+
     /// The frames in it.
     fn frames(&self) -> Vec<ClusterFrame<String>> {
         let mut rest = if self.begins { &self.bytes[HEADER..] } else { &self.bytes[..] };
@@ -100,10 +104,10 @@ fn address(n: usize) -> Address {
 }
 
 impl Stage {
-    fn new(node_is: usize, alpn: &str) -> Self {
+    fn new(node_is: usize) -> Self {
         assert_eq!(address(0).host(), HOST);
         let network = Network::new(1, Pipe::default());
-        let (stranger, identity) = Peer::new(&network, socket(1 - node_is), alpn);
+        let (stranger, identity) = Peer::new(&network, socket(1 - node_is));
         let config = Config::builder("demo")
             .incarnation(INCARNATIONS[node_is])
             .runtime(Runtime::Simulated)
@@ -144,7 +148,7 @@ impl Stage {
             let node = self.node.clone();
             tokio::spawn(async move { node.shutdown(std::time::Duration::from_secs(5)).await });
         }
-        if step.lane == "control" {
+        if !step.has_frames() {
             return;
         }
         for frame in step.frames() {
@@ -157,7 +161,7 @@ impl Stage {
 
     /// Waits until the node has what the stranger said.
     async fn heard(&mut self, step: &Step) {
-        if step.lane == "control" {
+        if !step.has_frames() {
             return;
         }
         for frame in step.frames() {
@@ -175,7 +179,7 @@ impl Stage {
 }
 
 async fn hold(node_is: usize) {
-    let mut stage = Stage::new(node_is, "cluster-quic/1");
+    let mut stage = Stage::new(node_is);
     let mut talks: Vec<Talk> = Vec::new();
     let mut said = 0;
     for step in steps() {
@@ -188,7 +192,7 @@ async fn hold(node_is: usize) {
         if step.who == node_is {
             stage.prompt(&step);
             talk.read(&step.lane, &step.bytes, &step.place).await;
-            said += usize::from(step.lane != "control");
+            said += usize::from(step.has_frames());
         } else {
             talk.write(&step.lane, &step.bytes).await;
             stage.heard(&step).await;
@@ -237,23 +241,6 @@ async fn a_node_can_be_b() {
     hold(1).await;
 }
 
-/// The stranger lists no extension 5, and the tell is queued before it is known.
-#[tokio::test(start_paused = true)]
-async fn packed_arrays_are_unpacked_for_an_older_peer() {
-    let stage = Stage::new(0, "cluster-quic/1");
-    BLOB.tell(&stage.node, &address(1), &blob()).unwrap();
-    let mut talk = stage.stranger.accept().await;
-    for step in steps().iter().filter(|step| step.lane == "control").take(2) {
-        match step.who {
-            0 => talk.read("control", &step.bytes, &step.place).await,
-            _ => talk.write("control", &step.bytes).await,
-        }
-    }
-    // The lane of this name.
-    let header = [5, 0, 0, 0, 0, 0, 0, 0, 0];
-    talk.read("tell", &[&header[..], &frame_of_kind("frame unpacked")].concat(), "the tell").await;
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_topic_packs_arrays_and_its_dead_letters_are_plain() {
     let network = cluster_quic::InProcessNetwork::new();
@@ -284,34 +271,4 @@ fn blob() -> Vec<u8> {
 
 fn frame_of_kind(kind: &str) -> Vec<u8> {
     blocks().iter().find(|block| block.kind == kind).unwrap().bytes()
-}
-
-#[tokio::test(start_paused = true)]
-async fn beside_a_flow_stream_the_hello_also_lists_the_later_extensions() {
-    let hello: [&[u8]; 20] = [
-        &[0; HEADER],
-        b"\0\0\0\x8d\0\x04demo",
-        b"\x1fakka.quic://demo@127.0.0.1:4400",
-        b"\x1fakka.quic://demo@127.0.0.1:4401",
-        &[0xfd, 0, 0x9c, 0x14, 0x2e, 0x7c, 0x44, 6, 0], // incarnation
-        &[0, 1, 8, 0xfc, 0, 0, 4, 0, 0],                // session, attempt, lanes, window, resume
-        &[14, 1, 0],                                    // fourteen extensions: calls,
-        &[2, 12, 0, 0, 1, 0, 0, 0, 0, 128, 0, 0, 1, 0], // tiers,
-        &[3, 0],                                        // probes,
-        &[4, 0],                                        // topics,
-        &[5, 0],                                        // packed arrays,
-        &[6, 0],                                        // services,
-        &[7, 0],                                        // the node's context,
-        &[8, 0],                                        // reasons,
-        &[9, 0],                                        // batches,
-        &[10, 0],                                       // early refusals,
-        &[11, 0],                                       // credit,
-        &[13, 0],                                       // kept watches,
-        &[14, 0],                                       // demand,
-        &[12, 12, 0, 1, 0, 0, 0, 1, 0, 0, 0, 1, 0, 0],  // own streams
-    ];
-    let stage = Stage::new(0, "cluster-quic/1+flow");
-    let mut talk = stage.connect(false).await;
-    talk.read("flow", &[], "the flow stream").await;
-    talk.read("control", &hello.concat(), "the hello").await;
 }

@@ -25,37 +25,34 @@ pub(crate) struct Talk {
 
 impl Peer {
     /// At `address`, and the identity for a node beside it.
-    pub(crate) fn new(network: &Network, address: SocketAddr, alpn: &str) -> (Self, Identity) {
+    pub(crate) fn new(network: &Network, address: SocketAddr) -> (Self, Identity) {
         let ca = Ca::new();
         let certificate = ca.issue(&Claims::default());
-        let mut endpoint = raw::server(network, address, &ca, &certificate, alpn);
-        endpoint.set_default_client_config(raw::client_config(&ca.pem, Some(&certificate), alpn));
+        let mut endpoint = raw::server(network, address, &ca, &certificate, raw::ALPN);
+        endpoint.set_default_client_config(raw::client_config(
+            &ca.pem,
+            Some(&certificate),
+            raw::ALPN,
+        ));
         (Self { endpoint }, ca.identity())
     }
 
     pub(crate) async fn dial(&self, to: SocketAddr) -> Talk {
-        Talk::new(within(self.endpoint.connect(to, HOST).unwrap()).await.unwrap())
+        Talk::new(within(self.endpoint.connect(to, HOST).unwrap()).await.unwrap()).await
     }
 
     pub(crate) async fn accept(&self) -> Talk {
-        loop {
-            let incoming = within(self.endpoint.accept()).await.expect("a dial");
-            let wide = incoming.orig_dst_cid().starts_with(b"cq1+flow");
-            let mut connecting = incoming.accept().unwrap();
-            let data = within(connecting.handshake_data()).await.unwrap();
-            let alpn = data.downcast::<quinn::crypto::rustls::HandshakeData>().unwrap().protocol;
-            let connection = within(connecting).await;
-            // The node cancels a dial for wide windows when it finds no flow stream.
-            if !wide || alpn.unwrap().ends_with(b"+flow") {
-                return Talk::new(connection.unwrap());
-            }
-        }
+        let incoming = within(self.endpoint.accept()).await.expect("a dial");
+        assert!(incoming.orig_dst_cid().starts_with(b"cq1+flow"));
+        Talk::new(within(incoming).await.unwrap()).await
     }
 }
 
 impl Talk {
-    fn new(connection: Connection) -> Self {
-        Self { connection, ours: HashMap::new(), theirs: HashMap::new() }
+    async fn new(connection: Connection) -> Self {
+        let mut talk = Self { connection, ours: HashMap::new(), theirs: HashMap::new() };
+        talk.write("flow", &[]).await;
+        talk
     }
 
     /// Writes in one of our lanes, whose header is in its first bytes.
@@ -69,9 +66,10 @@ impl Talk {
 
     /// Reads `expected` in one of the node's lanes: the next one that it opens, if it is a new one.
     pub(crate) async fn read(&mut self, lane: &str, expected: &[u8], place: &str) {
-        if !self.theirs.contains_key(lane) {
+        while !self.theirs.contains_key(lane) {
             let stream = within(self.connection.accept_uni()).await.unwrap();
-            self.theirs.insert(lane.into(), stream);
+            let name = if stream.id().index() == 0 { "flow" } else { lane };
+            self.theirs.insert(name.into(), stream);
         }
         let stream = self.theirs.get_mut(lane).unwrap();
         let mut bytes = vec![0; expected.len()];

@@ -123,7 +123,7 @@ fn streams_are_lanes_with_frames() {
 #[test]
 fn flow_messages_mean_what_the_page_says() {
     let all = blocks();
-    assert_eq!(of_kind(&all, "flow").count(), 12);
+    assert_eq!(of_kind(&all, "flow").count(), 11);
     for block in of_kind(&all, "flow") {
         let expected = block.meaning.clone().zip(Some(block.bytes()));
         assert_eq!(flow_message(&block.bytes()), expected, "line {}", block.line);

@@ -8,7 +8,8 @@
 //! * Other nodes can name a new member, but only that member can change its entry. After a departure, only its own word or a
 //!   new `join` brings it back.
 //! * A node that has departed corrects whoever still lists it.
-//! * Nodes of 0.1.5 or earlier pass a leaver's entry around. The next process at its address ignores it, and corrects whoever drops it.
+//! * A leaver's entry has no incarnation in the list of a node that never knew one. The next process at its address ignores it, and
+//!   corrects whoever drops it.
 //!
 //! A program gives the node only the daemon's inbox. So the filter learns the daemon's list as a peer would, by asking for it.
 
@@ -257,7 +258,7 @@ impl Ledger {
             if !is_departing(member) {
                 return !self.has_daemon || self.admits_member(transport, from, member);
             }
-            // A node of 0.1.5 or earlier sends no notices and names no incarnations, so its list has to count.
+            // An entry without an incarnation has to count, because its sender may never have known one.
             if is_list && member.address != *from && incarnations.contains_key(&member.address) {
                 return false;
             }

@@ -195,8 +195,6 @@ fn received(take: &mut Taker, lane: Lane, stats: &ReceivedStats) {
     take.count(&t::DUPLICATED, lane, stats.duplicates);
     take.count(&t::FRAMES_REFUSED, lane, stats.refused_frames);
     take.count(&t::PANICS, lane, stats.handler_failures);
-    #[allow(deprecated)]
-    take.count(&t::SINK_PANICS, lane, stats.sink_panics);
     take.gauge(&t::WAITING, lane, stats.waiting_frames as f64);
     take.gauge(&t::WAITING_BYTES, lane, stats.waiting_bytes as f64);
 }

@@ -120,7 +120,6 @@ metrics! {
     DUPLICATED = Counter "tells_duplicated_total" Count Lane, "Tells received again after a reconnect, and skipped.";
     FRAMES_REFUSED = Counter "frames_refused_total" Count Lane, "Tells from the peer that could not be decoded.";
     PANICS = Counter "handler_failures_total" Count Lane, "Tells from the peer on which the handler returned an error or panicked.";
-    SINK_PANICS = Counter "sink_panics_total" Count Lane, "Deprecated: the handler failures in which a sink panicked.";
     WAITING = Gauge "tells_waiting" Count Lane, "Received tells that are queued or being handled.";
     WAITING_BYTES = Gauge "tells_waiting_bytes" Bytes Lane, "Bytes of received tells that are queued or being handled.";
 }

@@ -14,7 +14,7 @@ use tonic::body::Body;
 use tonic::{Code, Status, TimeoutExpired};
 use tower_service::Service;
 
-use super::claim::{Calling, new_token};
+use super::calling::{Calling, new_token};
 use super::codes::CodeCounter;
 use super::parts::Parts;
 use super::response::{Receiver, Responded, Sending, Stream};

@@ -16,7 +16,7 @@ use tonic::transport::server::TcpConnectInfo;
 use tonic::{Code, Status};
 use tower_service::Service;
 
-use super::claim::{First, new_token};
+use super::calling::First;
 use super::codes::CodeCounter;
 use super::parts::Parts;
 use super::turn::Turn;
@@ -25,8 +25,7 @@ use super::{
     status_for,
 };
 use crate::error::{CallError, HandlerExists, Limit};
-use crate::messaging::rpc::call::handler::CallHandler;
-use crate::messaging::rpc::compat::parked::Parked;
+use crate::messaging::rpc::call::handler::{CallHandler, Response as CallResponse};
 use crate::messaging::rpc::feed::outlet::{Handling, Out};
 use crate::messaging::rpc::feed::pushed;
 use crate::messaging::rpc::stream::server::{STREAM_BYTES, TONIC_BUFFER_BYTES};
@@ -48,6 +47,7 @@ use crate::util::tasks::{BoxFuture, catch_panic, until};
 use crate::wire::bidi::Tier;
 use crate::wire::call;
 use crate::wire::items::{Frame, Kind};
+use crate::wire::message::Message;
 
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -130,11 +130,9 @@ where
     });
     let handler = Arc::new(Handler { respond, authority: authority_of(node.address()) });
     let (tables, of_streams) = (&node.handlers().grpc, Arc::clone(&handler));
-    let parked = Arc::clone(&tables.parked);
-    parked.set_used();
     let on_call = CallHandler(Box::new(move |from, path, request| {
         let rpc = Rpc { handler: Arc::clone(&handler), from, path: path.into() };
-        Box::pin(rpc.serve_call(request, Arc::clone(&parked)))
+        Box::pin(rpc.serve_call(request))
     }));
     let on_stream = TypedStreamHandler {
         cancel: Cancel::AtOnce,
@@ -163,11 +161,7 @@ struct Begun {
 }
 
 impl Rpc {
-    async fn serve_call(
-        mut self,
-        request: Bytes,
-        parked: Arc<Parked>,
-    ) -> Result<call::Response, CallError> {
+    async fn serve_call(mut self, request: Bytes) -> Result<CallResponse, CallError> {
         let Part { headers, authority, data, rest: token, .. } =
             decode_part(&request).map_err(refusal)?;
         drop(request);
@@ -175,30 +169,27 @@ impl Rpc {
         let Begun { mut first, rest, has_failed } =
             self.begin(&headers, authority, Body::new(body)).await?;
         let has_failed = has_failed || self.count(rest.failure);
-        if !rest.is_whole() {
-            let from = self.from.clone();
-            let Some(memory) = from.0.memory.admit_stream(STREAM_BYTES + TONIC_BUFFER_BYTES) else {
-                return self.refuse_stream();
-            };
-            let token = token.unwrap_or_else(|| new_token(&from));
-            let resume = move |out| -> Handling { Box::pin(self.resume(rest, out, memory)) };
-            if let Some(stream) = Box::pin(pushed::open(&from, token)).await? {
-                pushed::start(stream, resume);
-                first.pushed = true;
-            } else {
-                parked.park(&from, token, Box::new(resume));
-                first.rest = Some(token);
-            }
+        first.pushed = !rest.is_whole();
+        let first = if has_failed { Err(first) } else { Ok(first) };
+        if rest.is_whole() {
+            return encode(&first).map(CallResponse::Typed);
         }
-        encode(&if has_failed { Err(first) } else { Ok(first) })
+        let Some(memory) = self.from.0.memory.admit_stream(STREAM_BYTES + TONIC_BUFFER_BYTES)
+        else {
+            return self.refuse_stream();
+        };
+        let token = token
+            .ok_or_else(|| CallError::Failed("the request has no token for a stream".into()))?;
+        let send = Box::new(move |out| -> Handling { Box::pin(self.resume(rest, out, memory)) });
+        Ok(CallResponse::Continued(encode(&first)?, Box::new(pushed::Rest { token, send })))
     }
 
     /// Responds as the service would, because its handler has run and no group may send the RPC again.
-    fn refuse_stream(&self) -> Result<call::Response, CallError> {
+    fn refuse_stream(&self) -> Result<CallResponse, CallError> {
         self.count(Some(Code::ResourceExhausted));
         let status = Status::resource_exhausted(Limit::TotalMemory.to_string());
         let headers = encode_headers(status.into_http::<()>().headers()).unwrap_or_default();
-        encode(&Err(Part { headers, ..Part::default() }))
+        encode(&Err(Part { headers, ..Part::default() })).map(CallResponse::Typed)
     }
 
     /// Sends the rest of a call's response.
@@ -311,9 +302,9 @@ impl Rpc {
     }
 }
 
-fn encode(first: &First) -> Result<call::Response, CallError> {
+fn encode(first: &First) -> Result<Message, CallError> {
     let encoded = call::response(|buf| cbor::encode_sharing(first, buf));
-    encoded.map(call::Response::Typed).map_err(|error| CallError::Failed(error.to_string()))
+    encoded.map_err(|error| CallError::Failed(error.to_string()))
 }
 
 /// The caller's name for an error in decoding its request.

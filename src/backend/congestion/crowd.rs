@@ -14,7 +14,7 @@
 //! # Limits
 //!
 //! * Floods that start together overflow the buffer for their first seconds.
-//! * If no node has four of the connections, or only a receiver on 0.1.3 or earlier has, nobody counts them.
+//! * If no node has four of the connections, nobody counts them.
 //! * The probe for being alone can fail on a link below 1 Mbit/s, or on one whose delay keeps jumping by 50 ms. While the node has a
 //!   crowd elsewhere, a connection on such a link can lose a quarter of its rate in the first case, and most of it in the second.
 //! * Connections without a backlog do not join. Very many that each make one call of a few packets at a time can still fill the buffer.

@@ -9,7 +9,6 @@ use crate::backend::{from_wire, to_wire};
 use crate::error::AssociationError;
 use crate::identity::classify;
 use crate::util::text::escape;
-use crate::wire::control::Codes;
 
 /// The error code for the TLS alert `no_application_protocol` (RFC 7301): the peer speaks another wire version.
 const NO_APPLICATION_PROTOCOL: u64 = 0x178;
@@ -22,36 +21,26 @@ const APPLICATION_ERROR: u64 = 0x0c;
 
 /// Closes one connection, and remembers why.
 #[derive(Clone, Default)]
-pub(super) struct Closing(Arc<State>);
-
-#[derive(Default)]
-struct State {
+pub(super) struct Closing {
     /// Why this node has closed the connection. quinn only says that it has.
-    reason: OnceLock<AssociationError>,
-    /// What the peer reads, from its hello on.
-    codes: OnceLock<Codes>,
+    reason: Arc<OnceLock<AssociationError>>,
 }
 
 impl Closing {
-    pub(super) fn set_codes(&self, codes: Codes) {
-        let _ = self.0.codes.set(codes);
-    }
-
     /// Closes the connection, if it is still open.
     pub(super) fn close(&self, connection: &Connection, reason: &AssociationError) {
         if connection.close_reason().is_some() {
             // quinn would forget why it has ended.
             return;
         }
-        let _ = self.0.reason.set(reason.clone());
-        let codes = self.0.codes.get().copied().unwrap_or(Codes::Sentences);
-        let (code, text) = to_wire(reason, codes);
+        let _ = self.reason.set(reason.clone());
+        let (code, text) = to_wire(reason);
         lift_window(connection);
         connection.close(VarInt::from_u32(code), text.as_bytes());
     }
 
     pub(super) fn error(&self, error: &ConnectionError) -> AssociationError {
-        match (error, self.0.reason.get()) {
+        match (error, self.reason.get()) {
             (ConnectionError::LocallyClosed, Some(reason)) => reason.clone(),
             _ => connection_error(error),
         }
@@ -81,7 +70,9 @@ pub(super) fn connection_error(error: &ConnectionError) -> AssociationError {
     if let Some(failure) = classify(error) {
         return AssociationError::Certificate(failure);
     }
-    let alpn = || AssociationError::Version("no common application protocol (ALPN)".into());
+    let alpn = || {
+        AssociationError::Version("no common application protocol (ALPN): the peer is another program, or a node older than release 0.1.6".into())
+    };
     match error {
         ConnectionError::ApplicationClosed(close) => {
             from_wire(close.error_code.into_inner(), &String::from_utf8_lossy(&close.reason))

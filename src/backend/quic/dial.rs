@@ -20,9 +20,8 @@ use super::common::Common;
 use super::link::{QuicLink, canonical};
 use super::over_tcp::ended;
 use super::path::Port;
-use super::settings::diallers_keep_alive;
-use super::windows::Windows;
-use crate::backend::{BackendLink, DynLink, Flow, Route};
+use super::settings::{diallers_keep_alive, initial_id, transport_config};
+use crate::backend::{DynLink, Flow, Route};
 use crate::config::Tcp;
 use crate::error::AssociationError;
 use crate::identity::{Naming, ShownBy, bare_host};
@@ -208,28 +207,17 @@ impl Dialler {
     }
 
     async fn connect(self, to: SocketAddr, host: String) -> Result<QuicLink, AssociationError> {
-        let (to, link) = match self.handshake(to, &host, Windows::Wide).await {
+        match self.handshake(to, &host).await {
             // A relay that listens on all addresses may respond from another one, and quinn would ignore that. It listens there too.
             Err(AssociationError::OtherSource(from)) if from.port() == to.port() => {
-                let dialled = timeout(OTHERS, self.handshake(from, &host, Windows::Wide)).await;
-                (from, dialled.unwrap_or(Err(AssociationError::OtherSource(from)))?)
+                let dialled = timeout(OTHERS, self.handshake(from, &host)).await;
+                dialled.unwrap_or(Err(AssociationError::OtherSource(from)))
             }
-            link => (to, link?),
-        };
-        if link.has_flow_stream() {
-            return Ok(link);
+            dialled => dialled,
         }
-        // To the peer this is a dial that was cancelled before its hello.
-        link.close(&AssociationError::Superseded);
-        self.handshake(to, &host, Windows::Narrow).await
     }
 
-    async fn handshake(
-        &self,
-        to: SocketAddr,
-        host: &str,
-        windows: Windows,
-    ) -> Result<QuicLink, AssociationError> {
+    async fn handshake(&self, to: SocketAddr, host: &str) -> Result<QuicLink, AssociationError> {
         let to = in_zone(to, self.common.bound)?;
         let (endpoint, tunnel) = match (&self.common.tcp, self.carrier) {
             (Some(tcp), Carrier::Tcp) => {
@@ -240,7 +228,7 @@ impl Dialler {
         let to = tunnel.as_ref().map_or(to, |tunnel| tunnel.remote);
         // The semaphore is never closed.
         let permit = self.common.dial_starts.acquire().await;
-        let mut transport = windows.transport_config(&self.common.config);
+        let mut transport = transport_config(&self.common.config);
         transport.keep_alive_interval(Some(diallers_keep_alive(&self.common.config)));
         let mut client = self.client.clone();
         let path = self.common.path(self.port.clone(), self.carrier);
@@ -251,7 +239,7 @@ impl Dialler {
             to,
             self.carrier,
         ));
-        client.initial_dst_cid_provider(Arc::new(move || windows.initial_id()));
+        client.initial_dst_cid_provider(Arc::new(initial_id));
         let ports = self.common.ports.upgrade();
         let route =
             ports.map(|ports| ports.routes.watch(to)).ok_or(AssociationError::ShuttingDown)?;

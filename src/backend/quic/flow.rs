@@ -2,7 +2,7 @@
 //!
 //! Unread data must not wait in quinn, which closes the connection when a stream has over 1024 unread fragments. So a
 //! [task] drains every stream into a [buffer] of ours. That disables QUIC's flow control, and messages on the
-//! *flow stream* replace it. A peer without a flow stream is held back by QUIC, so its streams are read on demand.
+//! *flow stream* replace it.
 //!
 //! Every stream has a small base [window], so it moves however little memory the receiver has. Beyond that it spends the connection's
 //! [credit]. If the peer gives too little of that, the stream's [tuner] requests a window of its own, which the peer [grants] to a

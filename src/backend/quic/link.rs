@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Instant, SystemTime};
 
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
@@ -33,15 +33,11 @@ use crate::node_state::memory::PeerMemory;
 use crate::telemetry::event::Carrier;
 use crate::telemetry::stats::{ConnectionInfo, LinkStats};
 use crate::wire::address::Address;
-use crate::wire::control::{Extensions, Greeting};
-use crate::wire::flow;
+use crate::wire::control::Greeting;
 use crate::wire::lane::{Lane, MAX_TELL_LANES};
 
 #[cfg(test)]
 mod tests;
-
-/// How long a peer without a flow stream takes to refuse a byte stream, beyond two RTTs.
-const REFUSAL_DELAY: Duration = Duration::from_millis(5);
 
 #[derive(Clone)]
 pub(crate) struct QuicLink {
@@ -78,8 +74,7 @@ impl QuicLink {
         // The peer's controller may need them even if ours does not.
         let timestamps = Exchange::start(connection.clone(), Arc::clone(&path.timestamps), shared);
         let since = common.config.wall_clock.now();
-        let negotiated = alpn(&connection) == flow::ALPN;
-        let streams = FlowTask::start(&connection, &common.config, negotiated);
+        let streams = FlowTask::start(&connection, &common.config);
         let carrier = carrier_of(tunnel.as_deref());
         if let Some(tunnel) = tunnel {
             let (connection, closing) = (connection.clone(), streams.flow.closing.clone());
@@ -219,13 +214,7 @@ impl BackendLink for QuicLink {
     }
 
     fn monitor(&self, send: &Sender, receive: &Receiver) -> Arc<dyn StreamMonitor> {
-        let refusal_lag =
-            (!self.has_flow_stream()).then(|| 2 * self.connection.rtt() + REFUSAL_DELAY);
-        Arc::new(QuicMonitor { outbound: send.shared(), inbound: receive.shared(), refusal_lag })
-    }
-
-    fn has_flow_stream(&self) -> bool {
-        self.streams.flow.negotiated
+        Arc::new(QuicMonitor { outbound: send.shared(), inbound: receive.shared() })
     }
 
     fn permit_bidi(&self, streams: u32) {
@@ -247,10 +236,8 @@ impl BackendLink for QuicLink {
     }
 
     fn admit(&self, hello: &Greeting, memory: &Arc<PeerMemory>) {
-        let extensions = Extensions::of(hello, self.has_flow_stream());
-        self.streams.flow.closing.set_codes(extensions.codes());
-        self.streams.flow.admit(&self.common.config, memory, extensions);
-        if self.has_flow_stream() && self.common.config.uses_large_packets() {
+        self.streams.flow.admit(&self.common.config, memory);
+        if self.common.config.uses_large_packets() {
             let (path, flow) = (Arc::clone(&self.path), Arc::clone(&self.streams.flow));
             let task = large::run(self.connection.clone(), path, flow, self.common.ports.clone());
             self.streams.flow.spawn(task);

@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::{
-    AckFrequencyConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt,
+    AckFrequencyConfig, ConnectionId, EndpointConfig, IdleTimeout, MtuDiscoveryConfig,
+    TransportConfig, VarInt,
 };
-use quinn_proto::RandomConnectionIdGenerator;
+use quinn_proto::{ConnectionIdGenerator, RandomConnectionIdGenerator};
 
 use super::large;
 use super::reset::ResetKey;
 use crate::config::Config;
 use crate::identity::Identity;
+use crate::wire::flow::{INITIAL_WINDOW, MAX_EXTRA, WIDE_PREFIX};
 use crate::wire::parts::MAX_PACKET;
 
 /// Bytes of datagrams that quinn holds in each direction. If there are more, it drops the oldest.
@@ -79,11 +81,11 @@ pub(super) fn transport_config(config: &Config) -> TransportConfig {
         // For timestamps, which have 16 bytes at most.
         .datagram_receive_buffer_size(Some(DATAGRAMS))
         .datagram_send_buffer_size(DATAGRAMS)
-        .stream_receive_window(VarInt::try_from(config.base_window).unwrap_or(VarInt::MAX))
-        // No limit for all lanes together: one stalled lane would use it up and block the others. The limit per
-        // stream is enough to bound the memory.
-        .receive_window(VarInt::MAX)
-        // No common limit here either: tells would use it up and block gossip. Each lane's writer limits what
+        // quinn fixes this window in the handshake. It is so wide that only the flow stream limits a stream.
+        .stream_receive_window(VarInt::from_u32(2 * MAX_EXTRA as u32))
+        // The flow task widens it once the peer is admitted.
+        .receive_window(VarInt::from_u32(streams(config.tell_lanes) * INITIAL_WINDOW as u32))
+        // No limit for all streams together: tells would use it up and block gossip. Each lane's writer limits what
         // quinn holds of its lane.
         .send_window(u64::MAX)
         // Without fairness quinn first finishes a stream that it has begun to send, even if another one has a
@@ -102,6 +104,27 @@ pub(super) fn transport_config(config: &Config) -> TransportConfig {
         .max_idle_timeout(IdleTimeout::try_from(config.idle_timeout + config.keep_alive).ok())
         .keep_alive_interval(Some(config.keep_alive))
         .mtu_discovery_config(mtu_discovery(config.max_udp_payload));
+    transport
+}
+
+/// A new initial destination connection id for a dial.
+pub(super) fn initial_id() -> ConnectionId {
+    let mut id = RandomConnectionIdGenerator::new(20).generate_cid();
+    id[..WIDE_PREFIX.len()].copy_from_slice(WIDE_PREFIX);
+    id
+}
+
+/// Replaces the windows in `parts` with QUIC's own flow control, for connections without a node and its flow stream.
+pub fn use_quic_flow_control(parts: &mut super::Parts, config: &Config) {
+    let transport = Arc::new(with_quic_flow_control(config));
+    parts.server.transport_config(Arc::clone(&transport));
+    parts.client.transport_config(transport);
+}
+
+pub(super) fn with_quic_flow_control(config: &Config) -> TransportConfig {
+    let mut transport = transport_config(config);
+    let window = VarInt::try_from(config.stream_window).unwrap_or(VarInt::MAX);
+    transport.stream_receive_window(window).receive_window(VarInt::MAX);
     transport
 }
 

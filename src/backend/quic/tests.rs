@@ -7,6 +7,7 @@ use tokio::time::{sleep, timeout};
 use super::tasks::Tasks;
 use super::timestamps::{Exchange, Timestamps};
 use super::*;
+use crate::backend::BackendLink;
 use crate::identity::dev_certs::DevCa;
 
 /// Connections wait while many others exchange hellos. A hostile member could make its own connection wait until its

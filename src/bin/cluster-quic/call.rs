@@ -146,14 +146,7 @@ pub(crate) fn protect_number(arg: OsString) -> OsString {
 pub(crate) fn list(List { visit, json }: List) -> Result<(), Failure> {
     visit.run(async |node, to, timeout| {
         let call = Method::<(), Vec<Served>, Json>::new(LIST).call(node, &to, &()).within(timeout);
-        let served = call.await.map_err(|error| match error {
-            MethodError::Call { error: CallError::NoHandler | CallError::Unsupported, .. } => {
-                let text =
-                    "unsupported: a node of version 0.1.2 or earlier cannot list its handlers";
-                Failure::Code(NOT_HANDLED, text.into())
-            }
-            error => failed(error),
-        })?;
+        let served = call.await.map_err(failed)?;
         let mut out = io::stdout().lock();
         if json {
             let text = serde_json::to_string(&served).map_err(Failure::wrong)?;

@@ -34,7 +34,7 @@ const AFTER_REFUSAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone)]
 pub(crate) struct Found {
     pub(crate) address: Address,
-    /// Nodes of 0.1.0 do not say.
+    /// `None` for a seed that was not asked, because this node knows it already.
     pub(crate) incarnation: Option<Incarnation>,
     pub(crate) flow: Option<Flow>,
 }
@@ -127,20 +127,11 @@ async fn identify_from_several_ports<B: Backend>(
 
 async fn ask(node: &NodeState, link: &impl BackendLink) -> Result<Found, AssociationError> {
     let _open = close_on_drop(link);
-    let (address, incarnation) =
-        match hello::exchange(node, link, hello::plain(node, Address::any())).await {
-            Ok((accepted, ..)) => (accepted.address, Some(accepted.instance.incarnation)),
-            Err(error) => (named_in_refusal(&error).ok_or(error)?, None),
-        };
+    let (accepted, ..) = hello::exchange(node, link, hello::plain(node, Address::any())).await?;
+    let (address, incarnation) = (accepted.address, Some(accepted.instance.incarnation));
     link.may_claim(&address)?;
     let flow = link.info().remote.map(|to| Flow { from: link.spare_port(), to });
     Ok(Found { address, incarnation, flow })
-}
-
-/// A node of 0.1.0 refuses the request, and gives its address as the reason.
-fn named_in_refusal(error: &AssociationError) -> Option<Address> {
-    let AssociationError::Claim(reason) = error else { return None };
-    reason.split_once(&format!("dialled as {}, but this is ", Address::any()))?.1.parse().ok()
 }
 
 /// Tells the node at `to` this node's address, and waits until it closes the link.

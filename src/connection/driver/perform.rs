@@ -18,7 +18,6 @@ use crate::connection::input::DriverInput;
 use crate::connection::link_tasks::LinkTasks;
 use crate::error::AssociationError;
 use crate::peer::caller_link::CallerLink;
-use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::outbound::TellLane;
 use crate::telemetry::event::Event;
 use crate::wire::address::Incarnation;
@@ -84,7 +83,7 @@ impl<B: Backend> Driver<B> {
     }
 
     pub(super) fn activate(&mut self, link: LinkId, instance: Instance) {
-        let Some(mut candidate) = self.candidates.remove(&link) else {
+        let Some(candidate) = self.candidates.remove(&link) else {
             // Never happens: a candidate goes only with the link.
             return self.feed(Input::Lost { link, reason: AssociationError::Superseded });
         };
@@ -96,11 +95,10 @@ impl<B: Backend> Driver<B> {
         if peer.status().quarantined.take().is_some() {
             peer.admit();
         }
-        candidate.hello.extensions.retain(|(id, _)| *id <= self.node.config.last_extension);
         let (hello, handle) = (candidate.hello.clone(), candidate.link.clone());
         handle.admit(&hello, &peer.memory);
         let attempt = self.association.attempt();
-        let accept = || hello::of_this_node(&self.node, &peer, &handle, attempt);
+        let accept = || hello::of_this_node(&self.node, &peer, attempt);
         let inputs = self.inbox.clone();
         let handlers = &self.hub.handlers;
         let remote = candidate.remote.clone();
@@ -237,27 +235,27 @@ impl<B: Backend> Driver<B> {
             let end = if left { &AssociationError::Superseded } else { reason };
             self.replaced.end_all(end);
         }
-        let limit = self.node.config.dial_timeout.max(DEFAULT_TIMEOUT);
         // The peer still waits for our last acknowledgements, or responds to a call, so the link stays open for a while.
-        let leaving = match reason {
+        match reason {
             AssociationError::Superseded => {
                 let dialled = matches!(self.association.active(), Some(LinkId::Dialled(_)));
                 let end = self.replaced.add(self.is_renewed(active.link()), &self.peer.memory);
                 tokio::spawn(active.retire(dialled, end).in_current_span());
-                return;
             }
             AssociationError::Idle => {
                 debug!("idle connection closed");
-                tokio::spawn(active.say_goodbye(AssociationError::Idle, limit).in_current_span())
+                let end = self.replaced.add(false, &self.peer.memory);
+                tokio::spawn(active.release(end).in_current_span());
             }
             AssociationError::Goodbye => {
-                tokio::spawn(active.say_goodbye(AssociationError::Goodbye, FINAL_ACK_TIMEOUT))
+                let leaving =
+                    tokio::spawn(active.say_goodbye(AssociationError::Goodbye, FINAL_ACK_TIMEOUT));
+                if let Some(earlier) = self.leaving.replace(leaving) {
+                    // Without this, a peer that connects and leaves again and again could pile up connections.
+                    earlier.abort();
+                }
             }
-            _ => return active.link().close(reason),
-        };
-        if let Some(earlier) = self.leaving.replace(leaving) {
-            // Without this, a peer that connects and leaves again and again could pile up connections.
-            earlier.abort();
+            _ => active.link().close(reason),
         }
     }
 

@@ -1,4 +1,4 @@
-//! The connections that others have replaced, and that calls and streams still use.
+//! The connections that were replaced or released, and that calls and streams still use.
 
 use std::collections::VecDeque;
 

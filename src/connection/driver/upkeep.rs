@@ -164,8 +164,8 @@ impl<B: Backend> Driver<B> {
         let begun = calls.made + calls.received + calls.streams_opened + calls.streams_accepted;
         // A node's calls to itself are counted at their sending end.
         let caller = self.peer.reply_through.get().unwrap_or(&self.peer);
-        let may_continue = caller.limits_in_use().is_some_and(|limits| limits.may_continue());
-        let is_in_use = calls.under_way > 0 || may_continue;
+        let has_pushed = caller.limits_in_use().is_some_and(|limits| limits.has_pushed_streams());
+        let is_in_use = calls.under_way > 0 || has_pushed;
         let seen = (frames + begun, is_in_use, self.association.active());
         if seen != self.activity.seen || is_in_use {
             self.activity = Activity { seen, at: now };

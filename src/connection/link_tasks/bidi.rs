@@ -9,10 +9,9 @@ use crate::messaging::handlers::Handlers;
 use crate::messaging::rpc::call::batch;
 use crate::messaging::rpc::call::handler::CallHandler;
 use crate::messaging::rpc::call::server::{Callee, Server};
-use crate::messaging::rpc::compat::server::Feeds;
 use crate::messaging::rpc::messages::read_exact;
 use crate::messaging::rpc::stream::server::Arrived;
-use crate::messaging::rpc::{compat, feed, typed_stream};
+use crate::messaging::rpc::{feed, typed_stream};
 use crate::peer::PeerCore;
 use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::pipeline::Pipeline;
@@ -99,17 +98,11 @@ async fn serve_stream<L: BackendLink>(
             None => arrived.stream.refuse(&CallError::NoHandler),
         };
     }
-    // These responses belong to calls that the node has accepted, so it serves them during a shutdown too.
-    if name == compat::GRPC_STREAM && handlers.grpc.parked.is_used() {
-        let feeds = Feeds::Parked(Arc::clone(&handlers.grpc.parked));
-        return arrived.spawn(move |stream| compat::server::serve(stream.accept(), feeds));
-    }
     let pipeline = Arc::clone(&handlers.pipeline);
     let may_have_feeds = !handlers.feeds.is_empty() || !pipeline.serving.initialized();
-    let is_feeds = may_have_feeds && name == compat::STREAM;
     let is_feed = may_have_feeds && name == feed::STREAM;
     // Each subscription waits for a deferred start by itself, because its deadline counts from when it is read.
-    let started = is_feed || is_feeds || pipeline.started(node).await.is_ok();
+    let started = is_feed || pipeline.started(node).await.is_ok();
     let declared = typed_stream::name_of(name);
     let typed = declared.and_then(|name| handlers.typed_stream(name));
     if !started || !node.is_running() {
@@ -118,9 +111,6 @@ async fn serve_stream<L: BackendLink>(
         arrived.spawn(move |stream| async move {
             feed::server::serve(stream, &pipeline, &handlers.feeds).await;
         });
-    } else if is_feeds {
-        let feeds = Feeds::Declared(pipeline, Arc::clone(&handlers.feeds));
-        arrived.spawn(move |stream| compat::server::serve(stream.accept(), feeds));
     } else if let Some(cancel) = typed.map(|entry| entry.handler.cancel) {
         // gRPC's client cannot send its request again.
         let is_grpc = declared.is_none_or(|name| handlers.typed_streams.get(name).is_none());

@@ -82,12 +82,9 @@ pub(super) async fn accept_streams<L: BackendLink>(
     let mut tasks = JoinSet::new();
     let mut lanes = 0;
     let (mut started, mut permitted) = (Starts::default(), 0);
-    let needed = bidi_streams(&shared.peer.node.config, shared.extensions);
+    let needed = bidi_streams(&shared.peer.node.config);
     // The large responses to this node's batches, and gRPC's server streams, come on streams that the peer opens.
-    let awaits_responses = || {
-        shared.peer.batches.count() > 0
-            || shared.extensions.own_streams && shared.peer.call_stats().made > 0
-    };
+    let awaits_responses = || shared.peer.batches.count() > 0 || shared.peer.call_stats().made > 0;
     // Each lane is opened once, and its id is a `u8`. QUIC alone would let a peer open and reset streams without
     // end.
     while lanes <= u8::MAX.into() {

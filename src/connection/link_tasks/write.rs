@@ -1,6 +1,7 @@
 //! Writes the control lane: acknowledgements, deadlock probes, the node's context, and the goodbye.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::sync::oneshot;
@@ -12,6 +13,9 @@ use crate::connection::hello;
 use crate::error::AssociationError;
 use crate::messaging::tell::acks::Said;
 use crate::wire::control::{Control, GoodbyeReason};
+
+/// How long a tell's acknowledgement waits for more, so that one message carries them together.
+const ACK_DELAY: Duration = Duration::from_millis(1);
 
 /// Writes acknowledgements until it is told to say goodbye. Repeats the last ones as a sign of life.
 pub(super) async fn write_control<L: BackendLink>(
@@ -25,7 +29,7 @@ pub(super) async fn write_control<L: BackendLink>(
     };
     let _ = shared.control_open.set(());
     let inbound = &shared.peer.inbound;
-    let mut said = Said::new(shared.extensions);
+    let mut said = Said::default();
     // The versions of this node's context and of the peer's that were last named.
     let (mut announced, mut confirmed) = (0, 0);
     let mut tick = interval(SIGN_OF_LIFE);
@@ -54,19 +58,16 @@ pub(super) async fn write_control<L: BackendLink>(
             tokio::select! {
                 biased;
                 () = inbound.ack_now.notified() => {}
-                () = sleep(shared.peer.node.config.ack_delay) => {}
+                () = sleep(ACK_DELAY) => {}
             }
         }
         let mut news = said.acknowledge(inbound, sign);
         // The others are no sign of life.
         wrote |= !news.is_empty();
         let probes = std::mem::take(&mut *shared.peer.probes.lock());
-        news.extend(probes.into_iter().filter(|_| shared.extensions.probes).map(Control::Probe));
+        news.extend(probes.into_iter().map(Control::Probe));
         let is_current = !shared.replaced.initialized();
-        if is_current
-            && shared.extensions.node_context
-            && shared.peer.required_context() > announced
-        {
+        if is_current && shared.peer.required_context() > announced {
             let context = &shared.peer.node.context;
             announced = context.version();
             let values = context.values().encoded().to_vec();

@@ -70,9 +70,6 @@ pub enum DevCertError {
         action: &'static str,
         /// Why it failed.
         error: io::Error,
-        /// A copy of `error`.
-        #[deprecated(since = "0.1.1", note = "use `error`")]
-        r#source: io::Error,
     },
 
     /// Only one of the CA's two files exists.
@@ -110,14 +107,6 @@ pub enum DevCertError {
     /// A certificate was made but cannot be loaded. This is a bug in this library.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-}
-
-// Deprecated, which an impl cannot say: it ties its user to the version of rcgen.
-#[doc(hidden)]
-impl From<rcgen::Error> for DevCertError {
-    fn from(error: rcgen::Error) -> Self {
-        not_generated(error)
-    }
 }
 
 pub(super) fn not_generated(error: rcgen::Error) -> DevCertError {

@@ -130,11 +130,5 @@ pub(super) fn file_error(
     path: &Path,
     action: &'static str,
 ) -> impl FnOnce(io::Error) -> DevCertError {
-    #[allow(deprecated)]
-    move |error| DevCertError::File {
-        path: redact::path(path).to_owned(),
-        action,
-        source: crate::identity::error::copy_io_error(&error),
-        error,
-    }
+    move |error| DevCertError::File { path: redact::path(path).to_owned(), action, error }
 }

@@ -85,9 +85,7 @@ pub(crate) async fn read<L: BackendLink>(
             for piece in &run.pieces {
                 let mut rest = &piece[..];
                 while let Some(frame) = next_frame(&mut rest) {
-                    if let Some(message) =
-                        negotiated.extensions.topics.then(|| topic_message(frame)).flatten()
-                    {
+                    if let Some(message) = topic_message(frame) {
                         report(peer, take_topic(pipeline, handlers, &from, &message));
                     } else if !deliver_unless_topics(peer, handlers, frame).await {
                         if !backlog().has_capacity(frame, budget) {

@@ -67,6 +67,6 @@ pub(crate) async fn write<L: BackendLink>(
     negotiated: &NegotiatedLink<L>,
     epoch: u64,
 ) -> Result<(), AssociationError> {
-    let (gossip, topics) = (&negotiated.peer.gossip, negotiated.extensions.topics);
-    negotiated.write_lane(Lane::Gossip, 0, &gossip.ready, || gossip.take(epoch, topics)).await
+    let gossip = &negotiated.peer.gossip;
+    negotiated.write_lane(Lane::Gossip, 0, &gossip.ready, || gossip.take(epoch)).await
 }

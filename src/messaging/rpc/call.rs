@@ -141,7 +141,7 @@ impl<A> Call<A> {
         &self.peer
     }
 
-    /// Says that the payload is a typed one, which is unpacked for an older peer.
+    /// Says that the payload is a typed one.
     pub(crate) fn typed(mut self) -> Self {
         self.options.typed = true;
         self

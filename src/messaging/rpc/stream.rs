@@ -16,18 +16,19 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, timeout_at};
 
 use super::messages::write_all;
+use crate::backend::{BackendLink, SendHalf, Traffic};
 use crate::error::{CallError, StreamError};
 use crate::node_state::decisions::log_decision;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
 use crate::peer::caller_link::RawStream;
 use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::table::RequestKind;
 use crate::peer::pipeline::{Outgoing, nesting};
 use crate::util::tasks::{after, consume_budget, has_passed};
 use crate::wire::bidi::{self, MAX_NAME, Tier};
-use crate::wire::control::Extensions;
 pub(crate) use buffered::Buffered;
 use halves::Ties;
 pub(crate) use halves::call_error;
@@ -77,7 +78,6 @@ pub struct ByteStream {
     writer: StreamWriter,
     name: Box<str>,
     peer: Peer,
-    pub(super) extensions: Extensions,
 }
 
 impl fmt::Debug for ByteStream {
@@ -153,8 +153,6 @@ impl Peer {
     }
 
     /// Opens a stream by `deadline`, for a request that has passed its steps.
-    ///
-    /// A [reserved](Tier::Reserved) stream continues calls that were accepted. So it opens during a shutdown too, if there is a connection.
     pub(super) async fn open_with(
         &self,
         name: &str,
@@ -179,8 +177,7 @@ impl Peer {
         deadline: Instant,
     ) -> Result<(RawStream, Ties), StreamError> {
         let peer = &*self.0;
-        let is_reserved = tier == Tier::Reserved;
-        if peer.gossip.is_closed() && !is_reserved {
+        if peer.gossip.is_closed() {
             return Err(StreamError::ShuttingDown);
         }
         // The error if the time runs out now.
@@ -197,36 +194,22 @@ impl Peer {
                 );
             };
             let permit = limits.opened.acquire_or_report(tier, log_wait).await;
-            // The rest of a response has been admitted already.
-            let charge = if is_reserved { None } else { Some(peer.memory.open_stream().await) };
+            let charge = peer.memory.open_stream().await;
             let mut tried = None;
             loop {
                 late = StreamError::NotConnected(None);
-                let link = peer.link(tried.as_ref()).await.ok();
-                let present =
-                    || peer.status().link.clone().filter(|_| is_reserved && tried.is_none());
-                let link = link.or_else(present).ok_or(StreamError::ShuttingDown)?;
+                let link =
+                    peer.link(tried.as_ref()).await.map_err(|_| StreamError::ShuttingDown)?;
                 late = StreamError::TooMany;
-                let extensions = link.extensions();
-                if !extensions.bidi || (context.has_values() && !extensions.services) {
-                    return Err(StreamError::Unsupported);
-                }
                 let Ok((mut raw, of_link)) = link.open_stream(&peer.address, tier).await else {
                     tried = Some(Arc::downgrade(&link));
                     continue;
                 };
                 // A timeout polls its future before its timer.
-                let fields =
-                    context.encode(extensions.services).filter(|_| !has_passed(context.deadline()));
-                let mut first = fields
-                    .and_then(|fields| bidi::opening(&name, &fields))
-                    .ok_or(StreamError::TooMany)?;
-                // The wire has no such tier for streams. An older peer has twice as many permits for nested ones as this node uses.
-                let tier = if is_reserved { Tier::Depth(1) } else { tier };
-                bidi::Kind::Bytes(extensions.tier(tier)).write_into(&mut first);
-                // If this fails, the caller learns why from the stream itself.
-                let _ = write_all(&mut *raw.send, first.freeze()).await;
-                raw.monitor.charge_unread();
+                if has_passed(context.deadline()) {
+                    return Err(StreamError::TooMany);
+                }
+                write_opening(&mut raw, &name, &context, tier).await?;
                 let owner = Owner::new(&raw, (charge, limits.unfinished.subscribe()));
                 let ties = owner.spawn(&self.0, (permit, of_link));
                 return Ok((raw, ties));
@@ -251,11 +234,44 @@ impl Peer {
     }
 }
 
+/// Sends the message with which a stream begins.
+async fn write_opening(
+    raw: &mut RawStream,
+    name: &str,
+    context: &CallContext,
+    tier: Tier,
+) -> Result<(), StreamError> {
+    let mut first = bidi::opening(name, &context.encode()).ok_or(StreamError::TooMany)?;
+    bidi::Kind::Bytes(tier).write_into(&mut first);
+    // If this fails, the caller learns why from the stream itself.
+    let _ = write_all(&mut *raw.send, first.freeze()).await;
+    raw.monitor.charge_unread();
+    Ok(())
+}
+
 impl ByteStream {
+    /// Opens a stream that continues a call from the peer, on the connection of that call. The call has been admitted, so this works
+    /// during a shutdown too, and on a connection that was replaced or released.
+    pub(super) async fn open_for_call<L: BackendLink>(
+        negotiated: &NegotiatedLink<L>,
+        name: &str,
+    ) -> Result<Self, StreamError> {
+        let NegotiatedLink { peer, link, users, .. } = negotiated;
+        let limits = &peer.limits().streams;
+        let permit = limits.opened.acquire(Tier::Reserved).await;
+        let (mut out, arriving) = link.open_bidi().await.map_err(StreamError::ConnectionLost)?;
+        out.set_traffic(Traffic::ByteStream);
+        let mut raw = RawStream::new(link, (out, arriving));
+        // The wire has no reserved tier for streams.
+        write_opening(&mut raw, name, &CallContext::new(), Tier::Depth(1)).await?;
+        let owner = Owner::new(&raw, limits.unfinished.subscribe());
+        let ties = owner.spawn(peer, (permit, users.subscribe()));
+        Ok(Self::new(raw, ties, name.into(), negotiated.sender().for_handler()))
+    }
+
     fn new(raw: RawStream, ties: Ties, name: Box<str>, peer: Peer) -> Self {
-        let extensions = raw.extensions;
         let (reader, writer) = halves::split(raw, ties);
-        Self { reader, writer, name, peer, extensions }
+        Self { reader, writer, name, peer }
     }
 
     /// The name with which the stream was opened.

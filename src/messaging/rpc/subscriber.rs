@@ -8,7 +8,6 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout_at;
 
 use crate::error::CallError;
-use crate::messaging::rpc::compat::client::Clients;
 use crate::messaging::rpc::feed::demand;
 use crate::messaging::rpc::typed_stream::Request;
 use crate::messaging::rpc::typed_stream::frames::FrameReader;
@@ -20,11 +19,7 @@ use crate::wire::bidi::Tier;
 /// Sends `request`. Dropping the result cancels the subscription.
 ///
 /// A task opens the subscription, and later ends it for a shutdown, whether the application polls it or not.
-pub(crate) async fn subscribe(
-    request: Request,
-    is_finite: bool,
-    compat: Arc<Clients>,
-) -> Result<FrameReader, CallError> {
+pub(crate) async fn subscribe(request: Request, is_finite: bool) -> Result<FrameReader, CallError> {
     let node = request.peer.0.node.public();
     // A shutdown waits for running handlers, and so for the finite feeds that they read.
     let is_drained = is_finite && nesting::enter() != Some(Tier::OUTERMOST);
@@ -37,7 +32,7 @@ pub(crate) async fn subscribe(
         let sent = tokio::select! {
             biased;
             () = opened.closed() => return,
-            sent = send(request, is_finite, compat).boxed() => sent,
+            sent = send(request).boxed() => sent,
             () = node.shutting_down(), if !is_drained => Err(CallError::ShuttingDown),
         };
         let (mut reader, writer) = match sent {
@@ -67,21 +62,9 @@ pub(crate) async fn subscribe(
     opening.await.unwrap_or(Err(CallError::ShuttingDown))
 }
 
-/// The writer is closed if the peer is too old for a stream of its own.
-async fn send(
-    request: Request,
-    is_finite: bool,
-    compat: Arc<Clients>,
-) -> Result<(FrameReader, FrameWriter), CallError> {
+async fn send(request: Request) -> Result<(FrameReader, FrameWriter), CallError> {
     let (peer, send_by) = (request.peer.clone(), request.send_by);
-    let sending = async {
-        if !peer.0.link(None).await?.extensions().own_streams {
-            let reader = compat.subscribe(request, is_finite).await?;
-            return Ok((reader, FrameWriter::new(None, &peer.0)));
-        }
-        request.send().await
-    };
-    timeout_at(send_by, sending).await.unwrap_or_else(|_| match peer.is_connected() {
+    timeout_at(send_by, request.send()).await.unwrap_or_else(|_| match peer.is_connected() {
         true => Err(CallError::TooMany),
         false => Err(CallError::NotConnected(peer.0.status().why_not_connected())),
     })

@@ -93,7 +93,6 @@ pub(crate) async fn serve(
 ) {
     let name = name_of(&stream.name).unwrap_or_default().to_owned();
     let ends = Arc::clone(&stream.raw.monitor).ends();
-    let codes = stream.raw.extensions.codes();
     let from = stream.from.clone().for_handler();
     let _drained = from.0.node.public().subscriptions.hold();
     let reads = Arc::clone(&stream.reads);
@@ -114,7 +113,7 @@ pub(crate) async fn serve(
         let last = match pipeline.serve(request, from, lookup, handle, |last| last.1).await {
             Ok(Last(frame, _)) => frame,
             Err(CallError::Cancelled | CallError::ConnectionLost(_)) => return,
-            Err(error) => error.into_abort().to_frame(codes),
+            Err(error) => error.into_abort().to_frame(),
         };
         // This fails if the handler has sent an error itself, or the caller has left.
         let _ = writer.finish(last).await;
@@ -147,8 +146,7 @@ mod tests {
     use futures_util::stream::Empty;
 
     use super::*;
-    use crate::internal::bench_support::with_extensions_of_0_1_4;
-    use crate::{ClusterTransport, Config, ConfigBuilder, Feed, InProcessNetwork, Upload};
+    use crate::{ClusterTransport, Config, Feed, InProcessNetwork, Upload};
 
     /// A byte stream's name, and its first frame's body: the payload of `()`, for a feed after its name.
     const REQUESTS: [(&str, &[u8]); 2] = [
@@ -157,13 +155,14 @@ mod tests {
     ];
 
     /// The kind and the body of the frame with which a server ends the byte stream `name` at the request's deadline.
-    async fn last_frame(client: ConfigBuilder, name: &str, request: &[u8]) -> (Kind, Bytes) {
+    async fn last_frame(name: &str, request: &[u8]) -> (Kind, Bytes) {
         let network = InProcessNetwork::default();
-        let start = |config: ConfigBuilder, host| {
+        let start = |host| {
+            let config = Config::builder("sys");
             ClusterTransport::in_process(config.build().unwrap(), &network, host).unwrap()
         };
-        let client = start(client, "client");
-        let server = start(Config::builder("sys"), "server");
+        let client = start("client");
+        let server = start("server");
         Upload::<(), (), ()>::new("upload").serve(&server, |_, (), _| pending()).unwrap();
         let never = |_, ()| pending::<Result<Empty<()>, _>>();
         Feed::<(), ()>::new("feed").serve(&server, never).unwrap();
@@ -183,19 +182,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn new_nodes_report_a_deadline_with_a_number() {
+    async fn a_deadline_has_a_kind_of_its_own() {
         for (name, request) in REQUESTS {
-            let frame = last_frame(Config::builder("sys"), name, request).await;
+            let frame = last_frame(name, request).await;
             assert_eq!(frame, (Kind::DeadlinePassed, Bytes::new()), "{name}");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_older_peer_gets_the_sentence_that_it_compares() {
-        for (name, request) in REQUESTS {
-            let older = with_extensions_of_0_1_4(Config::builder("sys"));
-            let frame = last_frame(older, name, request).await;
-            assert_eq!(frame, (Kind::Failed, "the deadline has passed".into()), "{name}");
         }
     }
 }

@@ -12,13 +12,12 @@ use tokio::io::AsyncReadExt;
 use super::stream::Buffered;
 use crate::node_state::memory::Account;
 use crate::payload::grpc::MAX_STREAMED_PART;
-use crate::wire::MAX_FRAME;
 use crate::wire::items::{Frame, HEADER, Header, Kind, READ_BUFFER, Run};
 
 /// Shorter slices are copied, in bytes. Each slice keeps up to 64 KiB of packets allocated.
 const MIN_SLICE: usize = 8 * 1024;
 
-/// Like [`Run::read_reserving`], but an item may have [more](Frame::more) than one slice. Not while `memory` is short, because
+/// Like [`Run::read`], but an item may have [more](Frame::more) than one slice. Not while `memory` is short, because
 /// the slices keep packets allocated that it does not count.
 pub(super) async fn read<F: Future>(
     from: &mut Buffered,
@@ -26,14 +25,14 @@ pub(super) async fn read<F: Future>(
     reserve: impl FnOnce(usize) -> F,
 ) -> io::Result<Option<Run>> {
     if !from.is_empty() {
-        return Run::read_reserving(from, MAX_FRAME, reserve).await;
+        return Run::read(from, reserve).await;
     }
     let mut header = [0; HEADER];
     match from.reader.read(&mut header).await? {
         0 => return Ok(None),
         read => from.reader.read_exact(&mut header[read..]).await?,
     };
-    let header @ Header { kind, id, len } = Header::parse(&header, MAX_FRAME)?;
+    let header @ Header { kind, len } = Header::parse(&header)?;
     if kind != Kind::Item
         || !(READ_BUFFER..=MAX_STREAMED_PART).contains(&len)
         || memory.is_under_pressure()
@@ -48,7 +47,7 @@ pub(super) async fn read<F: Future>(
         }
     }
     let mut more = body.finish();
-    Ok(Some(Frame { kind, id, body: more.pop_front().unwrap_or_default(), more }.into()))
+    Ok(Some(Frame { kind, body: more.pop_front().unwrap_or_default(), more }.into()))
 }
 
 /// The body of a frame that is arriving.

@@ -10,22 +10,18 @@ use crate::telemetry::event::LostReason;
 use crate::telemetry::stats::Lost;
 use crate::util::text::escape_truncated;
 use crate::wire::call::Refusal;
-use crate::wire::control::{Control, Extensions, MAX_RUNS};
+use crate::wire::control::Control;
 use crate::wire::lane::Lane;
 
 /// What one connection has told the peer of each lane.
+#[derive(Default)]
 pub(crate) struct Said {
     handled: BTreeMap<Lane, Handled>,
     /// The end of the last run of unhandled tells.
     unhandled: BTreeMap<Lane, u64>,
-    extensions: Extensions,
 }
 
 impl Said {
-    pub(crate) fn new(extensions: Extensions) -> Self {
-        Self { handled: BTreeMap::new(), unhandled: BTreeMap::new(), extensions }
-    }
-
     /// Says what was handled since the last time. As a `sign` of life, repeats the last acknowledgements.
     pub(crate) fn acknowledge(&mut self, inbound: &Inbound, sign: bool) -> Vec<Control> {
         let mut news = Vec::new();
@@ -39,19 +35,9 @@ impl Said {
                 let end = self.unhandled.entry(lane).or_default();
                 let runs = inbound.unhandled(lane, *end);
                 *end = runs.last().map_or(*end, |last| last.run.1);
-                if self.extensions.reasons {
-                    news.extend(runs.into_iter().map(|Unhandled { run, refusal, reason }| {
-                        Control::Returned {
-                            lane,
-                            run,
-                            refusal: refusal as u8,
-                            reason: reason.to_string(),
-                        }
-                    }));
-                } else if self.extensions.services {
-                    let runs =
-                        runs.chunks(MAX_RUNS).map(|runs| runs.iter().map(|one| one.run).collect());
-                    news.extend(runs.map(|runs| Control::Unhandled { lane, runs }));
+                for Unhandled { run, refusal, reason } in runs {
+                    let (refusal, reason) = (refusal as u8, reason.to_string());
+                    news.push(Control::Returned { lane, run, refusal, reason });
                 }
                 // Before the acknowledgement, so that the sender does not take the failed tells for handled.
                 news.push(Control::Failed { lane, tells, bytes });
@@ -91,10 +77,6 @@ pub(crate) fn receive(peer: &PeerCore, message: Control) -> Result<(), String> {
         }
         Control::Failed { lane, tells, bytes } => {
             find(lane)?.0.failed(Lost { frames: tells, bytes })
-        }
-        Control::Unhandled { lane, runs } => {
-            let (lane, _) = find(lane)?;
-            runs.into_iter().for_each(|run| lane.unhandled(run, None));
         }
         Control::Returned { lane, run, refusal, reason } => {
             let cause = CallError::refused(

@@ -39,7 +39,7 @@ pub struct DeadLetter<'a> {
     pub reason: LostReason,
     /// Why the peer ran no handler: [`Refused`](CallError::Refused) with the interceptor's reason,
     /// [`NoHandler`](CallError::NoHandler), or [`QuestionRefused`](CallError::QuestionRefused) if it could not decode the
-    /// message. A peer on version 0.1.2 reports no cause. For a message to an atomr actor, this also says why it could not be
+    /// message. For a message to an atomr actor, this also says why it could not be
     /// queued.
     pub cause: Option<&'a CallError>,
     /// Whether the tell was sent over a connection. If so, the peer may have handled it, unless
@@ -48,12 +48,23 @@ pub struct DeadLetter<'a> {
 }
 
 impl DeadLetter<'_> {
-    /// Whether no handler has run for the tell, so that it is safe to send it again.
+    /// Whether no handler has run for the tell, so that sending it again would not handle it twice. To decide whether to do that,
+    /// use [`is_retryable`](Self::is_retryable).
     ///
     /// That is true if the tell was never sent. It is also true if the reason is [`LostReason::HandlerFailed`], because such a
     /// tell becomes a dead letter only if the peer had no handler for it, could not decode it, or refused it.
     pub fn is_unhandled(&self) -> bool {
         !self.sent || self.reason == LostReason::HandlerFailed
+    }
+
+    /// Whether the tell may be sent again: it has never left this node, because the peer was unreachable or has restarted. A
+    /// repeat succeeds if the peer becomes reachable. Otherwise it comes back once more after
+    /// [`retention`](crate::ConfigBuilder::retention), so stop when the peer has left your cluster.
+    ///
+    /// This is false for all other letters, whose repeat could be handled twice or come back at once. For example, the tell is too
+    /// large, its actor has stopped, the peer cannot decode it or refuses it, or this node is shutting down.
+    pub fn is_retryable(&self) -> bool {
+        !self.sent && matches!(self.reason, LostReason::Expired | LostReason::PeerRestarted)
     }
 }
 

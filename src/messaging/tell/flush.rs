@@ -44,8 +44,8 @@ impl Peer {
     /// heuristic: if every handler in the cycle stalls for 5 s, a flushing task gets the error even if no handler awaits that
     /// task.
     ///
-    /// The nodes do not detect a cycle that passes through a call, through a node on version 0.1.0, or through a task whose
-    /// handle did not come from the handler.
+    /// The nodes do not detect a cycle that passes through a call, or through a task whose handle
+    /// did not come from the handler.
     ///
     /// # Errors
     /// [`FlushError::Lost`] if tells were lost that no earlier flush has reported. [`FlushError::Cycle`] if handlers are

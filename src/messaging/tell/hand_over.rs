@@ -306,9 +306,7 @@ impl HandOver {
         }));
         if more.is_err() {
             // Only this tell fails. The next call goes on after it.
-            self.from
-                .0
-                .report(self.taken.sink_panicked(std::mem::take(&mut self.len), PANICKED.into()));
+            self.from.0.report(self.taken.failed(std::mem::take(&mut self.len), PANICKED.into()));
             self.failures.push(Failure::FAILED);
             self.passed += 1;
         }

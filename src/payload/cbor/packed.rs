@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::ser::{Impossible, Serialize, Serializer};
 
-/// A shorter sequence gains too little to be worth unpacking for an older peer.
+/// A shorter sequence gains too little.
 pub(super) const MIN_PACKED: usize = 16;
 
 /// A constant after optimization. `TypeId` needs `'static`, which serde does not promise. If the names change, sequences are

@@ -8,7 +8,7 @@ use cbor4ii::core::{major, marker, types};
 use serde::ser::{self, Serialize, SerializeSeq};
 
 use super::packed::{MIN_PACKED, fill, is_byte};
-use super::{Arrays, Error, NULL, SOME, UNDEFINED};
+use super::{Error, NULL, SOME, UNDEFINED};
 use crate::payload::shared_bytes::share;
 use crate::util::tasks::{LONG_WORK, before_serde};
 use crate::util::text::format_truncated;
@@ -20,7 +20,6 @@ pub(super) struct Encoder<'a> {
     limit: usize,
     /// Beyond this length of `buf` a push is [checked](Self::push_checked).
     next_check: usize,
-    arrays: Arrays,
     pub(super) has_packed: bool,
     /// The bytes of byte strings and packed arrays.
     pub(super) copied: usize,
@@ -52,13 +51,12 @@ impl From<enc::Error<Error>> for Error {
 
 impl<'a> Encoder<'a> {
     #[inline]
-    pub(super) fn new(buf: &'a mut BytesMut, arrays: Arrays, may_share: bool) -> Self {
+    pub(super) fn new(buf: &'a mut BytesMut, may_share: bool) -> Self {
         let [limit, next_check] = [MAX_ENCODED, LONG_WORK].map(|len| buf.len() + len);
         Self {
             limit,
             next_check,
             buf,
-            arrays,
             has_packed: false,
             copied: 0,
             refused: 0,
@@ -295,7 +293,6 @@ impl<'e, 'a> ser::Serializer for &'e mut Encoder<'a> {
         let (min, max) = items.size_hint();
         let len = max.filter(|max| *max == min);
         if is_byte::<I::Item>()
-            && self.arrays == Arrays::Packed
             && let Some(len @ MIN_PACKED..) = len
         {
             return self.pack(len, items);

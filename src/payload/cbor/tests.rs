@@ -20,9 +20,14 @@ fn convert<T: DeserializeOwned>(value: &impl Serialize) -> Result<T, String> {
     decode(&buf)
 }
 
-fn encoded(arrays: Arrays, value: &impl Serialize) -> BytesMut {
+/// The same numbers, of a type that is never packed.
+fn plain(bytes: &[u8]) -> Vec<u16> {
+    bytes.iter().copied().map(u16::from).collect()
+}
+
+fn encoded(value: &impl Serialize) -> BytesMut {
     let mut buf = BytesMut::new();
-    encode_with(arrays, value, &mut buf).unwrap();
+    encode(value, &mut buf).unwrap();
     buf
 }
 
@@ -94,7 +99,7 @@ fn depth_and_memory_are_limited() {
 #[test]
 fn a_payload_is_at_least_an_eighth_of_what_it_inflates_to() {
     let zeros = serde_bytes::ByteBuf::from(vec![0; MAX_FRAME]);
-    let buf = encoded(Arrays::Packed, &zeros);
+    let buf = encoded(&zeros);
     assert_eq!(buf.len(), MAX_FRAME / 8 + 1);
     assert!(decode(&buf) == Ok(zeros));
     let bomb = &buf[..MAX_FRAME / 16];
@@ -107,7 +112,7 @@ fn a_million_small_structs_fit() {
     let rows: Vec<_> = (0..1_000_000)
         .map(|n| Row { identifier: n, revision: n % 7, owner: String::new() })
         .collect();
-    let buf = encoded(Arrays::Packed, &rows);
+    let buf = encoded(&rows);
     assert!(buf.len() < MAX_PLAIN);
     assert!(decode::<Vec<Row>>(&buf).unwrap() == rows);
 }
@@ -124,7 +129,7 @@ fn serde_s_temporary_buffers_do_not_add_up() {
     fn a_million_fit<T: Serialize + DeserializeOwned>(element: T) {
         let mut buf = BytesMut::new();
         let elements = [&element; 1000];
-        elements[..].serialize(&mut ser::Encoder::new(&mut buf, Arrays::Packed, false)).unwrap();
+        elements[..].serialize(&mut ser::Encoder::new(&mut buf, false)).unwrap();
         // Of the limit for a million, which compress to an eighth at best.
         let limit = (MAX_MEMORY / 1000).min(buf.len() / MAX_INFLATION * MEMORY_PER_BYTE);
         de::Decoder::new(&buf).whole::<Vec<T>>(limit).unwrap();
@@ -138,7 +143,7 @@ fn serde_s_temporary_buffers_do_not_add_up() {
 fn sequences_of_bytes_take_a_byte_each() {
     #[track_caller]
     fn is_packed<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {
-        assert!(encoded(Arrays::Packed, &value).len() < 256 + 32);
+        assert!(encoded(&value).len() < 256 + 32);
         survives(value);
     }
     let bytes = || Vec::from_iter(0..=255_u8);
@@ -158,7 +163,7 @@ fn sequences_of_bytes_take_a_byte_each() {
     }
     is_packed(Internal::A(layout()));
     is_packed(Flattened { inner: layout() });
-    assert_eq!(encoded(Arrays::Packed, &&bytes()[..]), encoded(Arrays::Packed, &bytes()));
+    assert_eq!(encoded(&&bytes()[..]), encoded(&bytes()));
 }
 
 #[test]
@@ -166,7 +171,7 @@ fn a_packed_array_decodes_like_a_plain_one() {
     #[track_caller]
     fn alike<T: DeserializeOwned + PartialEq + Debug>(fits: bool) {
         let bytes = Vec::from_iter((0..20_u8).map(|n| 13 * n));
-        let [packed, plain] = [Arrays::Packed, Arrays::Plain].map(|a| encoded(a, &bytes));
+        let [packed, plain] = [encoded(&bytes), encoded(&plain(&bytes))];
         assert!(packed.starts_with(&PACKED_MAGIC) && plain.starts_with(&MAGIC));
         assert_eq!(decode::<T>(&packed), decode(&plain));
         assert_eq!(decode::<T>(&packed).is_ok(), fits);
@@ -189,7 +194,7 @@ fn a_packed_array_decodes_like_a_plain_one() {
 
 #[test]
 fn a_packed_array_counts_as_memory() {
-    let payload = encoded(Arrays::Packed, &vec![0_u8; 1000]);
+    let payload = encoded(&vec![0_u8; 1000]);
     let decoder = || de::Decoder::new(&payload[MAGIC.len()..]);
     assert!(decoder().whole::<Vec<u8>>(1100).is_ok() && decoder().whole::<Vec<u8>>(900).is_err());
     assert!(
@@ -224,13 +229,13 @@ fn a_sequence_with_a_wrong_length_is_not_encoded() {
 #[test]
 fn a_compressed_payload_is_unpacked() {
     let bytes = Vec::from_iter(0..=255_u8);
-    let compressed = compress_to_vec_zlib(&encoded(Arrays::Packed, &bytes), 1);
-    assert_eq!(unpack(&compressed).unwrap(), Some(encoded(Arrays::Plain, &bytes)));
+    let compressed = compress_to_vec_zlib(&encoded(&bytes), 1);
+    assert_eq!(unpack(&compressed).unwrap(), Some(encoded(&plain(&bytes))));
 }
 
 #[test]
 fn zlib_window_has_any_size() {
-    let mut compressed = compress_to_vec_zlib(&encoded(Arrays::Plain, &[1, 2, 3]), 6);
+    let mut compressed = compress_to_vec_zlib(&encoded(&[1, 2, 3]), 6);
     for bits in 8..=16_u16 {
         let header = ((bits - 8) << 12 | 0x0800).next_multiple_of(31);
         compressed[..2].copy_from_slice(&header.to_be_bytes());
@@ -242,15 +247,14 @@ fn zlib_window_has_any_size() {
 proptest! {
     #[test]
     fn unpacking_gives_the_plain_encoding(
-        value: (BTreeMap<String, Option<Vec<u8>>>, Vec<u8>, u128, i64, f64, Option<Option<()>>),
+        value: (BTreeMap<String, Option<Vec<u8>>>, Vec<u8>, (u128, i64, f64, Option<Option<()>>)),
     ) {
         // Strings and numbers that look like the tag stay as they are.
         let decoys = (serde_bytes::Bytes::new(&[0xd8, 64, 0x41, 99]), 0xd840_4163_u32);
-        let rest = [("a".into(), Untagged::Layout(Layout { replicas: None, shards: value.1.clone() }))];
-        let value = (decoys, value, Flat { host: [10, 0, 0, 1].into(), rest: rest.into() });
-        let packed = encoded(Arrays::Packed, &value);
-        let unpacked = unpack(&packed).unwrap().unwrap_or(packed);
-        prop_assert_eq!(unpacked, encoded(Arrays::Plain, &value));
+        let (map, bytes, rest) = value;
+        let packed = encoded(&(decoys, &map, &bytes, rest));
+        let map = BTreeMap::from_iter(map.iter().map(|(key, bytes)| (key, bytes.as_deref().map(plain))));
+        prop_assert_eq!(unpack(&packed).unwrap().unwrap_or(packed), encoded(&(decoys, map, plain(&bytes), rest)));
     }
 
     #[test]
@@ -286,7 +290,7 @@ fn a_field_s_name_of_any_length_is_encoded_like_a_key() {
     let longest: &str = "abc".repeat(100).leak();
     for name in (0..longest.len()).map(|len| &longest[..len]) {
         let map = BTreeMap::from([(name, 7)]);
-        assert_eq!(encoded(Arrays::Plain, &Field(name)), encoded(Arrays::Plain, &map));
+        assert_eq!(encoded(&Field(name)), encoded(&map));
     }
 }
 

@@ -299,7 +299,7 @@ impl Taken {
 
     /// Notes that the handler failed on the next frame.
     pub(crate) fn failed(&mut self, bytes: usize, error: String) -> Fault {
-        self.fail(1, bytes as u64, error, false)
+        self.fail(1, bytes as u64, error)
     }
 
     /// Notes that no handler runs for the next frame. Call [`failed`](Self::failed) next.
@@ -319,25 +319,18 @@ impl Taken {
         }
     }
 
-    /// Notes that a sink panicked on the next frame.
-    #[allow(deprecated)]
-    pub(crate) fn sink_panicked(&mut self, bytes: usize, error: String) -> Fault {
-        self.done.sink_panics += 1;
-        self.fail(1, bytes as u64, error, true)
-    }
-
     /// Notes that nobody will handle the frames that are left, if there are any.
     pub(crate) fn fail_rest(&mut self) -> Option<Fault> {
         let Lost { frames, bytes } = self.left;
-        (frames > 0).then(|| self.fail(frames, bytes, "the handler did not finish".into(), false))
+        (frames > 0).then(|| self.fail(frames, bytes, "the handler did not finish".into()))
     }
 
-    fn fail(&mut self, frames: u64, bytes: u64, error: String, sink_panicked: bool) -> Fault {
+    fn fail(&mut self, frames: u64, bytes: u64, error: String) -> Fault {
         self.done.delivered_frames += frames;
         self.done.delivered_bytes += bytes;
         self.done.handler_failures += frames;
         self.lose(frames, bytes);
-        Fault::Handler { lane: self.lane.lane, error, sink_panicked }
+        Fault::Handler { lane: self.lane.lane, error }
     }
 
     fn lose(&mut self, frames: u64, bytes: u64) {

@@ -15,7 +15,6 @@ use crate::node_state::buffers::Buffers;
 use crate::node_state::memory::{Charge, Class, Holder, PeerMemory, SMALL_MESSAGE};
 use crate::peer::inbound::{Grant, LargeFrames};
 use crate::wire::control::{Control, MAX_CONTROL, STREAM_HEADER, parse_stream_header};
-use crate::wire::first_release;
 use crate::wire::flow::INITIAL_WINDOW;
 use crate::wire::frame::{CREDIT, FrameDecoder, MAX_FRAME, PREFIX, Run, next_frame};
 use crate::wire::lane::{Lane, UnknownLane};
@@ -264,10 +263,5 @@ impl<R: LaneReader> ControlReader<R> {
 }
 
 fn decode_control(message: &[u8]) -> Result<Control, AssociationError> {
-    Control::decode(message).map_err(|error| {
-        if first_release::is_hello(message) {
-            return AssociationError::Version(first_release::CAUSE.into());
-        }
-        AssociationError::Protocol(error.to_string())
-    })
+    Control::decode(message).map_err(|error| AssociationError::Protocol(error.to_string()))
 }

@@ -124,14 +124,11 @@ impl GossipQueue {
         self.queue.lock().writer = None;
     }
 
-    /// Takes all gossip that waits, up to one chunk. Topics take turns, and are dropped unless the peer `knows_topics`.
-    pub(crate) fn take(&self, epoch: u64, knows_topics: bool) -> Next {
+    /// Takes all gossip that waits, up to one chunk. Topics take turns.
+    pub(crate) fn take(&self, epoch: u64) -> Next {
         let mut q = self.queue.lock();
         if q.writer != Some(epoch) {
             return Next::Detached;
-        }
-        if !knows_topics {
-            q.drop_while(|name, _| name.is_some());
         }
         let Some(first) = q.pop(usize::MAX) else {
             return if q.closed { Next::Closed } else { Next::Nothing };

@@ -262,9 +262,7 @@ fn gossip_keeps_the_latest_within_its_budget() {
         gossip.push(&format!("{n:020}")).unwrap();
     }
     let epoch = gossip.attach();
-    let Next::Chunk { bytes: chunk, .. } = gossip.take(epoch, true) else {
-        panic!("nothing waits")
-    };
+    let Next::Chunk { bytes: chunk, .. } = gossip.take(epoch) else { panic!("nothing waits") };
     let mut rest = &chunk[..];
     let mut kept: Vec<String> = Vec::new();
     while let Some(frame) = frame::next_frame(&mut rest) {
@@ -273,9 +271,9 @@ fn gossip_keeps_the_latest_within_its_budget() {
     assert_eq!(kept, (47..50).map(|n| format!("{n:020}")).collect::<Vec<_>>());
     let stats = gossip.stats();
     assert_eq!((stats.accepted, stats.sent, stats.dropped, stats.queued), (50, 3, 47, 0));
-    assert_eq!(gossip.take(epoch, true), Next::Nothing);
+    assert_eq!(gossip.take(epoch), Next::Nothing);
     gossip.close();
-    assert_eq!(gossip.take(epoch, true), Next::Closed);
+    assert_eq!(gossip.take(epoch), Next::Closed);
     assert_eq!(gossip.push(&1_u8), Err(Refused::Closed));
 }
 

@@ -187,7 +187,7 @@ impl Lookup {
         let status = peer.0.status();
         let why = match connected {
             Ok(Err(error)) => return Err(error.into()),
-            Ok(Ok(())) if incarnation.is_none_or(|_| status.incarnation == incarnation) => {
+            Ok(Ok(())) if status.incarnation == incarnation => {
                 return Ok(address);
             }
             Ok(Ok(())) => advertised_twice(&address),

@@ -56,10 +56,6 @@ impl IdentityWatch {
         self.task = None;
     }
 
-    /// Ends the watch.
-    #[deprecated(since = "0.1.1", note = "drop the watch")]
-    pub fn abort(self) {}
-
     /// Whether the watch has ended because the node has ended.
     pub fn is_finished(&self) -> bool {
         self.task.as_ref().is_none_or(JoinHandle::is_finished)

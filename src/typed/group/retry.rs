@@ -83,8 +83,8 @@ impl Cause {
             _ if !error.may_succeed_elsewhere() => Self::Final,
             MethodError::Application(_) => Self::Unavailable,
             MethodError::Call { error, .. } => match error {
-                C::NoHandler | C::Unsupported => Self::NotServed,
-                C::TooMany | C::TooManySubscriptions => Self::Overloaded,
+                C::NoHandler => Self::NotServed,
+                C::TooMany => Self::Overloaded,
                 _ if error.is_unhandled() => Self::Absent,
                 _ => Self::Lost,
             },

@@ -71,7 +71,7 @@ impl<Q, T, R, E> Duplex<Q, T, R, E> {
     ///
     /// Each side's declaration decides for the items that this side sends.
     /// The stream's rate is at most `bytes` per RTT. The buffers of both nodes may together hold twice `bytes`, 32 KiB and two further
-    /// items, or a `stream_window` with a peer on 0.1.4.
+    /// items.
     #[must_use]
     pub const fn read_ahead(self, bytes: usize) -> Self {
         Self { read_ahead: Some(bytes), ..self }

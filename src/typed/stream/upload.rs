@@ -72,7 +72,7 @@ impl<Q, T, R, E> Upload<Q, T, R, E> {
     ///
     /// The caller's declaration decides. A small value makes `send` follow the handler's pace, so that `finish` waits less.
     /// The stream's rate is at most `bytes` per RTT. The buffers of both nodes may together hold twice `bytes`, 32 KiB and two further
-    /// items, or a `stream_window` with a peer on 0.1.4.
+    /// items.
     #[must_use]
     pub const fn read_ahead(self, bytes: usize) -> Self {
         Self { read_ahead: Some(bytes), ..self }

@@ -20,7 +20,6 @@ use crate::wire::address::Address;
 ///
 /// Gossip topics work alongside a membership adapter and [`send_gossip`](Peer::send_gossip). Each topic has its own queue of
 /// [`gossip_budget`](crate::ConfigBuilder::gossip_budget) bytes for each peer, so a busy topic displaces only its own messages.
-/// Messages to a node on version 0.1.0 are dropped.
 ///
 /// ```
 /// const LOAD: cluster_quic::GossipTopic<u8> = cluster_quic::GossipTopic::new("cache/load");
@@ -60,7 +59,6 @@ impl<T> GossipTopic<T> {
     /// * [`SendError::Encode`] or [`SendError::TooLarge`]: the message cannot be encoded, or is too large.
     /// * [`SendError::ShuttingDown`]: this node is shutting down.
     /// * [`SendError::Peer`]: the peer is new, and this node already knows too many peers.
-    /// * [`SendError::Unsupported`]: `node` has a context with values, and the peer's version does not support contexts.
     pub fn send(
         self,
         node: impl Into<WeakTransport>,

@@ -1,17 +1,14 @@
-//! Turns packed arrays into plain ones, for a peer that lacks the extension.
-//!
-//! A payload is encoded before its connection exists, and a tell may outlive the process that it was meant for. So payloads
-//! are always packed, and the connection that sends them unpacks them.
+//! Turns packed arrays into plain ones, so that any CBOR library can read a dead letter.
 
 use std::convert::Infallible;
 
-use bytes::{BufMut, Bytes, BytesMut};
-use cbor4ii::core::enc::{self, Encode};
+use bytes::{BufMut, BytesMut};
+use cbor4ii::core::enc;
 use cbor4ii::core::{major, types};
 
 use super::{MAGIC, MAX_ENCODED, PACKED_ARRAY, PACKED_MAGIC, fit, inflate, magic, topic_magic};
 use crate::wire::FrameError;
-use crate::wire::frame::{RemoteTellRef, check_len, encode_tell, next_frame, topic_message};
+use crate::wire::frame::{RemoteTellRef, check_len};
 
 /// The payload with plain arrays. `None` if it has no packed ones, or is malformed.
 pub(crate) fn unpack(payload: &[u8]) -> Result<Option<BytesMut>, FrameError> {
@@ -36,37 +33,6 @@ pub(crate) fn unpack_tell(tell: &RemoteTellRef<'_>) -> Result<Option<BytesMut>, 
     let Some(payload) = unpack(tell.payload)? else { return Ok(None) };
     check_len(RemoteTellRef { payload: &payload, ..*tell }.encoded_len())?;
     Ok(Some(payload))
-}
-
-/// Unpacks the messages of topics among whole frames of a tell or gossip lane.
-pub(crate) fn unpack_frames(frames: Bytes) -> Bytes {
-    let (mut plain, mut copied, mut rest) = (BytesMut::new(), 0, &frames[..]);
-    loop {
-        let start = frames.len() - rest.len();
-        let Some(frame) = next_frame(&mut rest) else { break };
-        let Some(tell) = topic_message(frame) else { continue };
-        let unpacked = unpack_tell(&tell).unwrap_or_else(|_| Some(undecodable(tell.payload.len())));
-        let Some(payload) = &unpacked else { continue };
-        let tell = RemoteTellRef { payload, ..tell };
-        plain.put_slice(&frames[copied..start]);
-        encode_tell(&tell, tell.encoded_len() as u32, &mut plain);
-        copied = frames.len() - rest.len();
-    }
-    if copied == 0 {
-        return frames;
-    }
-    plain.put_slice(&frames[copied..]);
-    plain.freeze()
-}
-
-/// Stands for a message that is too large with plain arrays. The peer reports it as failed, and logs the text.
-/// It keeps the length, so that both nodes count the same bytes.
-fn undecodable(len: usize) -> BytesMut {
-    let mut payload = Plain(BytesMut::from(&MAGIC[..]));
-    let _ = "too large for a node of this release".encode(&mut payload);
-    // No type accepts bytes after the item.
-    payload.0.resize(len, 0);
-    payload.0
 }
 
 struct Plain(BytesMut);
@@ -131,25 +97,19 @@ fn split_token<'a>(items: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
 mod tests {
     use super::*;
 
-    fn frames(tells: &[(&str, &[u8])]) -> Bytes {
-        let mut buf = BytesMut::new();
-        for &(manifest, payload) in tells {
-            let tell = RemoteTellRef { target_path: "t", manifest, payload, sender_path: None };
-            encode_tell(&tell, tell.encoded_len() as u32, &mut buf);
-        }
-        buf.freeze()
-    }
-
     #[test]
     fn only_packed_messages_of_topics_change() {
         let (packed, plain) =
             (b"\xd9\xd9\xf6\xd8\x40\x42\x17\x18", b"\xd9\xd9\xf7\x82\x17\x18\x18");
-        let around = |message: &[u8]| {
-            let (raw, truncated) = (("raw", &packed[..]), ("cbor", &packed[..7]));
-            let own_tag = ("cbor", &b"\xd9\xd9\xf7\xd8\x40\x40"[..]);
-            frames(&[raw, ("cbor", message), truncated, ("cbor", message), own_tag])
+        let unpack = |manifest, payload| {
+            unpack_tell(&RemoteTellRef { target_path: "t", manifest, payload, sender_path: None })
+                .unwrap()
         };
-        assert_eq!(unpack_frames(around(packed)), around(plain));
-        assert_eq!(unpack_frames(around(plain)), around(plain));
+        assert_eq!(unpack("cbor", packed).as_deref(), Some(&plain[..]));
+        let own_tag = b"\xd9\xd9\xf7\xd8\x40\x40";
+        for unchanged in [&plain[..], &packed[..7], own_tag] {
+            assert_eq!(unpack("cbor", unchanged), None);
+        }
+        assert_eq!(unpack("raw", packed), None);
     }
 }

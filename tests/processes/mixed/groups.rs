@@ -1,4 +1,4 @@
-//! What a node in `node.rs` can do since 0.1.3: batches, groups, `Status` and a node's context.
+//! The commands of `node.rs` for batches, groups, `Status` and a node's context.
 
 use cluster_quic::bench_support::batches_sent;
 use cluster_quic::group::Group;

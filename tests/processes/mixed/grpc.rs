@@ -1,4 +1,4 @@
-//! What a node in `node.rs` can do since 0.1.4: all four kinds of gRPC.
+//! The commands of `node.rs` for all four kinds of gRPC.
 
 use cluster_quic::tonic::Channel;
 use cluster_quic::{ClusterTransport, Peer};

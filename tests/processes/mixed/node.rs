@@ -1,20 +1,10 @@
-//! A node that compiles against each release since ae4daab, and the present code. It prints its address, and then one line for each
+//! A node that compiles against the latest release, and the present code. It prints its address, and then one line for each
 //! command on its input. It exits if anything arrives damaged, twice or out of order.
 
-// `.ci/mixed-versions` defines the feature `untyped` for a release without typed declarations, and `no-services` for one that has
-// them, but no context, typed streams, large packets or TCP. `no-groups` is for one that lacks only what `groups.rs` uses.
-// With `full`, it also has gRPC. With `atomr`, it can run actors or atomr's daemon instead.
-#![allow(unexpected_cfgs)]
-
-#[cfg(feature = "atomr")]
 mod atomr;
-#[cfg(not(any(feature = "untyped", feature = "no-services", feature = "no-groups")))]
 mod groups;
-#[cfg(feature = "full")]
 mod grpc;
-#[cfg(not(any(feature = "untyped", feature = "no-services")))]
 mod services;
-#[cfg(not(feature = "untyped"))]
 mod typed;
 
 use std::collections::{HashMap, HashSet};
@@ -55,12 +45,9 @@ async fn main() {
     let ca = DevCa::load(&args[1]).unwrap().unwrap();
     let identity = || ca.identity(&["127.0.0.1"]).unwrap();
     let config = Config::builder(&args[2]).bind(([127, 0, 0, 1], 0).into());
-    #[cfg(not(any(feature = "untyped", feature = "no-services")))]
     let config = services::configure(config, &args[3]);
-    #[cfg(feature = "atomr")]
     let config = if args[3] == "actors" { atomr::configure(config) } else { config };
     let node = ClusterTransport::bind(config.build().unwrap(), &identity()).unwrap();
-    #[cfg(feature = "atomr")]
     match &*args[3] {
         "actors" => return atomr::run_actors(&node).await,
         "daemon" => return atomr::run_daemon(&node).await,
@@ -68,13 +55,9 @@ async fn main() {
     }
     let state: &State = Box::leak(Box::default());
     serve(&node, state);
-    #[cfg(not(feature = "untyped"))]
     typed::serve(&node);
-    #[cfg(not(any(feature = "untyped", feature = "no-services")))]
     services::serve(&node);
-    #[cfg(not(any(feature = "untyped", feature = "no-services", feature = "no-groups")))]
     groups::serve(&node);
-    #[cfg(feature = "full")]
     grpc::serve(&node);
     println!("{}", node.address());
 
@@ -101,15 +84,11 @@ async fn main() {
             "call-nested" => assert_eq!(nest(peer.clone(), count).await, count),
             "stream" => concurrently(count, |n| stream(peer.clone(), n)).await,
             "upload" => upload(&peer, count).await,
-            #[cfg(not(feature = "untyped"))]
             "typed" => typed::send(&node, peer.address(), count).await,
-            #[cfg(not(any(feature = "untyped", feature = "no-services")))]
             "context" | "typed-streams" | "large-packets" => {
                 services::run(command, &node, &peer, count).await
             }
-            #[cfg(not(any(feature = "untyped", feature = "no-services", feature = "no-groups")))]
             "batches" | "group" | "node-context" => groups::run(command, &node, &peer).await,
-            #[cfg(feature = "full")]
             "grpc" => grpc::run(&node, &peer).await,
             "shutdown" => assert!(node.shutdown(DEADLINE).await.is_clean()),
             _ => panic!("unknown command {command}"),
@@ -126,9 +105,7 @@ fn report(query: &str, peer: &Peer, ledger: &Ledger) -> Option<String> {
         "uploads?" => ledger.uploads.len().to_string(),
         "resent?" => (peer.stats().tells().resent_frames > 0).to_string(),
         "certificate?" => format!("{:?}", peer.connection().map(|info| info.certificates)),
-        #[cfg(not(feature = "untyped"))]
         "typed?" => typed::report(),
-        #[cfg(not(any(feature = "untyped", feature = "no-services")))]
         "carrier?" => format!("{:?}", peer.stats().link.unwrap().carrier),
         _ => return None,
     })

@@ -1,4 +1,4 @@
-//! What a node in `node.rs` can do since 0.1.2: context, interceptors, typed streams, large packets and TCP.
+//! The commands of `node.rs` for context, interceptors, typed streams, large packets and TCP.
 
 use cluster_quic::bench_support::large_packets_from;
 use cluster_quic::{

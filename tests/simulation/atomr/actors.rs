@@ -137,6 +137,7 @@ impl Node {
         let collected = Arc::clone(&letters);
         let hook = self.transport.on_dead_letter(move |letter| {
             assert!(letter.is_unhandled());
+            assert!(letter.reason != LostReason::Unsendable || !letter.is_retryable());
             collected.lock().unwrap().push((letter.reason, letter.cause.unwrap().clone()));
         });
         hook.unwrap();
@@ -267,7 +268,7 @@ async fn messages_for_a_stopped_actor_come_back_and_can_be_rerouted() {
     let (_, mut rerouted) = a.inbox::<u32>("spare");
     let (actors, spare) = (a.actors.clone(), a.handle::<u32>(0, "spare"));
     let hook = a.transport.on_dead_letter(move |letter| {
-        assert!(letter.is_unhandled());
+        assert!(letter.is_unhandled() && !letter.is_retryable());
         assert!(actors.decode_dead_letter::<String>(&letter).is_none());
         spare.tell(actors.decode_dead_letter(&letter).unwrap().unwrap());
     });

@@ -1,7 +1,5 @@
 //! Programs that run atomr's daemon, alone and beside `Cluster`.
 
-use std::time::Duration;
-
 use atomr_cluster::{
     GossipPdu, GossipTransport, Member, MemberStatus, MembershipState, VectorClock,
 };
@@ -161,32 +159,9 @@ fn cluster_of_two_decides_alone() {
 }
 
 #[test]
-fn old_and_new_daemons_form_a_cluster_and_remove_a_crashed_member() {
-    repeat("daemons::old_and_new", 6, async |seed| {
-        let mut world = World::new(seed, &[0]);
-        for host in 0..5 {
-            let recipe = world.random.pick(&[Recipe::Daemon, Recipe::OldDaemon]);
-            world.start(host, recipe).await;
-            world.settle(secs(20)).await;
-        }
-        world.crash(4);
-        world.run(secs(90)).await;
-        for process in 0..4 {
-            assert_eq!(
-                world[process].snapshot().state.up_members().len(),
-                4,
-                "{}",
-                world.describe()
-            );
-        }
-    });
-}
-
-#[test]
 fn running_cluster_moves_to_cluster_node_by_node_and_back() {
     repeat("daemons::running_cluster_moves", 6, async |seed| {
-        let recipe = if seed % 3 == 0 { Recipe::OldDaemon } else { Recipe::Daemon };
-        let mut world = World::formed(seed, 5, recipe).await;
+        let mut world = World::formed(seed, 5, Recipe::Daemon).await;
         for old in (0..5).map(|n| (n + seed as usize) % 5) {
             if seed % 3 == 1 {
                 world[old].daemon().leave(world[old].address());
@@ -211,47 +186,6 @@ fn running_cluster_moves_to_cluster_node_by_node_and_back() {
         world.shut_down(7).await;
         world.settle(secs(5)).await;
         assert_stable(&mut world).await;
-    });
-}
-
-/// The old daemons pass each leaver's entry around, until the last of them has gone.
-#[test]
-fn rolling_upgrade_with_leave_misses_nobody() {
-    repeat("daemons::rolling_upgrade", 8, async |seed| {
-        let mut world = World::formed(seed, 5, Recipe::OldDaemon).await;
-        for old in 0..5 {
-            world[old].daemon().leave(world[old].address());
-            world.run(secs(3)).await;
-            world.shut_down(old).await;
-            world.start(old, if seed % 4 == 3 { CLUSTER } else { Recipe::Daemon }).await;
-            world.run(secs(20)).await;
-        }
-        assert_stable(&mut world).await;
-    });
-}
-
-/// On a long link, their lists are often in flight, and overwrite a notice.
-#[test]
-fn old_daemons_drop_a_member_that_leaves() {
-    repeat("daemons::old_daemons_drop", 10, async |seed| {
-        let mut world = World::on(seed, Link::new().delay(Duration::from_millis(100)), &[0]);
-        for (host, recipe) in [Recipe::OldDaemon, Recipe::OldDaemon, Recipe::OldDaemon, CLUSTER]
-            .into_iter()
-            .enumerate()
-        {
-            world.start(host, recipe).await;
-            world.settle(secs(20)).await;
-        }
-        world[3].cluster().leave().await.unwrap();
-        world.run(secs(20)).await;
-        for daemon in 0..3 {
-            assert_eq!(
-                world[daemon].snapshot().state.up_members().len(),
-                3,
-                "{}",
-                world.describe()
-            );
-        }
     });
 }
 

@@ -11,7 +11,6 @@
 mod actors;
 mod asks;
 mod cluster;
-mod daemon_link;
 mod daemons;
 mod founding;
 mod log;

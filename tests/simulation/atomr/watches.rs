@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use atomr_core::prelude::ActorRef;
 use cluster_quic::Config;
-use cluster_quic::bench_support::with_extensions_of_0_1_4;
 use cluster_quic::simulation::{Link, Simulation};
 use tokio::time::sleep;
 
@@ -131,14 +130,4 @@ async fn watches_of_stopped_watchers_and_of_dead_nodes_are_forgotten() {
     target.stop();
     sleep(secs(1)).await;
     assert!(b.transport.peers().iter().all(|peer| peer.tells().accepted_frames == 0));
-}
-
-#[tokio::test(start_paused = true)]
-async fn watches_are_repeated_to_a_node_that_may_forget_them() {
-    let simulation = Simulation::new(1, Link::new());
-    let a = Node::start(&simulation, 0).await;
-    let old = Node::with(&simulation, 1, with_extensions_of_0_1_4(Config::builder("sys"))).await;
-    let _target = old.inbox::<u8>("target");
-    let _watchers = Watchers::start(&a, 1, 10).await;
-    assert_eq!(tells_per_minute(&a).await, 240);
 }

@@ -20,7 +20,6 @@ use kit::Random;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::daemon_link::DaemonLink;
 use super::log::{Log, about};
 use super::secs;
 
@@ -33,8 +32,6 @@ pub(super) enum Recipe {
     Cluster(fn(ClusterBuilder) -> ClusterBuilder),
     /// atomr's daemon with `join_through`, and `down_lost_members`.
     Daemon,
-    /// The same without the node's corrections of gossip, as on 0.1.5.
-    OldDaemon,
 }
 
 pub(super) const CLUSTER: Recipe = Recipe::Cluster(|builder| builder);
@@ -213,25 +210,23 @@ impl World {
                     configure(builder.sink(Arc::clone(&sink))).join(&self.seeds).unwrap(),
                 )
             }
-            Recipe::Daemon | Recipe::OldDaemon => {
+            Recipe::Daemon => {
                 self.has_had_daemons = true;
                 let own = AtomrAddress::from(node.address());
-                let link =
-                    DaemonLink { node: node.clone(), is_old: matches!(recipe, Recipe::OldDaemon) };
                 let daemon = Arc::new(spawn_daemon(
                     own.clone(),
-                    Arc::new(link.clone()),
+                    Arc::new(node.clone()),
                     bus,
                     DaemonConfig::default(),
                 ));
-                link.start(&daemon, &sink, &mut tasks);
+                node.start(daemon.gossip_inbox(), Arc::clone(&sink)).unwrap();
                 down_lost_members(&node, &daemon, self.down_after);
                 let seed = self.members().into_iter().chain(self.running()).next();
                 match seed.map(|seed| self[seed].address()) {
                     Some(seed) => {
-                        let daemon = Arc::clone(&daemon);
+                        let (node, daemon) = (node.clone(), Arc::clone(&daemon));
                         tasks.spawn(async move {
-                            let _ = join_through(&link, &daemon, roles, &seed, secs(30)).await;
+                            let _ = join_through(&node, &daemon, roles, &seed, secs(30)).await;
                         });
                     }
                     None => daemon.join(Member::new(own, roles)),

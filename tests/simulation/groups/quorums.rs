@@ -285,7 +285,7 @@ async fn status_names_the_peer_whose_call_has_failed() {
         );
         let json = serde_json::to_string(&status).unwrap();
         assert_eq!(serde_json::from_str::<Status>(&json).unwrap(), status);
-        // bincode has no field names, so it keeps the three fields of 0.1.3.
+        // bincode has no field names, so it has only these three fields.
         let config = bincode::config::standard();
         let released = (status.code, &status.message, &status.node);
         let encoded = bincode::serde::encode_to_vec(&status, config).unwrap();

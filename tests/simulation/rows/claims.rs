@@ -9,9 +9,9 @@ use cluster_quic::{Event, Peer};
 use kit::HOST;
 use kit::ed25519::{Ca, Claims};
 use kit::pki::Leaf;
-use kit::raw::{self, ALPN, Hello};
+use kit::raw::{self, ALPN, Flow, Hello, Link};
 use kit::seeds::simulate;
-use quinn::{Connection, ConnectionError, Endpoint, TransportConfig, VarInt};
+use quinn::{ConnectionError, Endpoint, TransportConfig, VarInt};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -20,7 +20,7 @@ use super::{MS, SECS};
 use crate::cluster::{CheckedCluster, socket_address};
 use crate::sink::{Record, TARGETS, tell};
 
-/// A member whose QUIC windows have no limit.
+/// A member whose windows have no limit.
 struct Liar {
     _endpoint: Endpoint,
     /// How many bytes it has read in tell lanes.
@@ -45,6 +45,7 @@ impl Liar {
         let (endpoint, connected) =
             raw::dial_with(world.network(), way, ca, Some(&certificate), ALPN, transport).await;
         let connection = connected.unwrap();
+        connection.send_flow(Flow::MaxWindow, 0_u64, u64::MAX).await;
         let mut control = connection.open_uni().await.unwrap();
         let hello = Hello { stream_window, ..hello(world) };
         control.write_all(&raw::greeting(&hello)).await.unwrap();
@@ -69,12 +70,10 @@ impl Liar {
     }
 }
 
-async fn read(
-    connection: Connection,
-    tells: Arc<AtomicU64>,
-    heard: mpsc::UnboundedSender<Instant>,
-) {
+async fn read(connection: Link, tells: Arc<AtomicU64>, heard: mpsc::UnboundedSender<Instant>) {
     while let Ok(mut stream) = connection.accept_uni().await {
+        // It claims to have read all that will ever come.
+        connection.send_flow(Flow::Consumed, stream.id(), u64::MAX).await;
         let (tells, heard) = (Arc::clone(&tells), heard.clone());
         tokio::spawn(async move {
             let mut lane = [0; 9];
@@ -132,7 +131,7 @@ fn row_19_a_member_that_acknowledges_what_it_has_not_got_makes_a_node_hold_no_mo
     });
 }
 
-/// The member's greeting names a small window, but its QUIC windows have no limit.
+/// The member's greeting names a small window, but its windows have no limit.
 #[test]
 fn row_19_a_member_with_boundless_windows_gets_gossip_in_time() {
     for acknowledges in [false, true] {
@@ -167,7 +166,7 @@ async fn greet_as(
     ca: &Ca,
     certificate: &Leaf,
     port: u16,
-) -> (Endpoint, Connection) {
+) -> (Endpoint, Link) {
     let (from, to) = (([127, 0, 0, 1 + (port % 12) as u8], port).into(), socket_address(0));
     let (endpoint, connected) =
         raw::dial(world.network(), from, to, ca, Some(certificate), ALPN).await;

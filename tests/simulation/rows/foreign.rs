@@ -3,7 +3,7 @@
 
 use cluster_quic::{AssociationError, Event, Events};
 use kit::ed25519::{Ca, Claims};
-use kit::raw::{self, ALPN, Hello};
+use kit::raw::{self, ALPN, Hello, Link};
 use kit::seeds::simulate;
 use quinn::{Connection, ConnectionError, Endpoint, TransportConfig};
 use tokio::time::{sleep, timeout};
@@ -14,7 +14,7 @@ use crate::cluster::{CheckedCluster, socket_address};
 use crate::sink::{Record, tell};
 
 /// Dials node 0 from node 1's socket, and permits `streams` unidirectional streams.
-async fn dial(world: &CheckedCluster, ca: &Ca, streams: u32) -> (Endpoint, Connection) {
+async fn dial(world: &CheckedCluster, ca: &Ca, streams: u32) -> (Endpoint, Link) {
     let certificate = ca.issue(&Claims::default());
     let mut transport = TransportConfig::default();
     transport.max_concurrent_uni_streams(streams.into()).keep_alive_interval(Some(SECS(2)));
@@ -25,12 +25,7 @@ async fn dial(world: &CheckedCluster, ca: &Ca, streams: u32) -> (Endpoint, Conne
 }
 
 /// Dials, greets with the number `attempt`, and is accepted.
-async fn connect(
-    world: &CheckedCluster,
-    ca: &Ca,
-    attempt: u64,
-    streams: u32,
-) -> (Endpoint, Connection) {
+async fn connect(world: &CheckedCluster, ca: &Ca, attempt: u64, streams: u32) -> (Endpoint, Link) {
     let (endpoint, connection) = dial(world, ca, streams).await;
     raw::greet(&connection, &Hello { attempt, ..hello(world) }).await;
     let accepted = timeout(SECS(1), connection.accept_uni()).await;
@@ -72,14 +67,14 @@ fn row_20_a_lane_that_begins_before_the_number_asked_for_is_refused() {
         let ca = Ca::new();
         let world = lone(&ca);
         let mut events = world.nodes[0].life().transport().events();
-        let (_endpoint, connection) = connect(&world, &ca, 1, 10).await;
+        let (_endpoint, connection) = connect(&world, &ca, 1, 11).await;
         raw::tell(&connection, first_tell()).await;
         let handled = |world: &CheckedCluster| world.nodes[0].life().sink.total() == 1;
         world.until("its tell", SECS(1), handled).await;
         connection.close(3_u32.into(), b"");
         assert_eq!(end(&mut events).await, AssociationError::Disconnected);
 
-        let (_endpoint, connection) = connect(&world, &ca, 2, 10).await;
+        let (_endpoint, connection) = connect(&world, &ca, 2, 11).await;
         raw::tell(&connection, first_tell()).await;
         let reason = end(&mut events).await;
         let says = "the tell 0 lane begins at 0, but this node asked for 1";
@@ -117,7 +112,7 @@ fn row_20_a_timestamp_is_answered_and_other_datagrams_are_ignored() {
     simulate(async || {
         let ca = Ca::new();
         let world = lone(&ca);
-        let (_endpoint, connection) = connect(&world, &ca, 1, 10).await;
+        let (_endpoint, connection) = connect(&world, &ca, 1, 11).await;
         let mut clocks = Vec::new();
         for ours in [[7; 8], [9; 8]] {
             connection.send_datagram(b"something else".as_slice().into()).unwrap();
@@ -146,7 +141,7 @@ fn row_20_a_peer_that_permits_fewer_streams_than_there_are_lanes_is_told_so() {
         let ca = Ca::new();
         let mut world = lone(&ca);
         let mut events = world.nodes[0].life().transport().events();
-        let (_endpoint, _connection) = connect(&world, &ca, 1, 3).await;
+        let (_endpoint, _connection) = connect(&world, &ca, 1, 4).await;
         world.tell(0, 1, 100, 100);
         let reason = end(&mut events).await;
         let says = "the peer permits fewer streams than this node has lanes";
@@ -161,7 +156,7 @@ fn row_20_a_lane_s_header_may_come_in_parts() {
     simulate(async || {
         let ca = Ca::new();
         let world = lone(&ca);
-        let (_endpoint, connection) = connect(&world, &ca, 1, 10).await;
+        let (_endpoint, connection) = connect(&world, &ca, 1, 11).await;
         let bytes = raw::stream(raw::TELL, &raw::tell_frame(first_tell()));
         let mut stream = connection.open_uni().await.unwrap();
         stream.write_all(&bytes[..4]).await.unwrap();
@@ -178,12 +173,12 @@ fn row_20_a_dialler_that_does_not_greet_or_repeats_its_attempt_reads_why_it_is_r
     simulate(async || {
         let ca = Ca::new();
         let world = lone(&ca);
-        let (_first, _connection) = connect(&world, &ca, 7, 10).await;
-        let (_second, again) = dial(&world, &ca, 10).await;
+        let (_first, _connection) = connect(&world, &ca, 7, 11).await;
+        let (_second, again) = dial(&world, &ca, 11).await;
         raw::greet(&again, &Hello { attempt: 7, ..hello(&world) }).await;
         let (code, reason) = told(&again).await;
         assert!(code == 2 && reason.contains("`attempt` was not greater"), "{code}: {reason}");
-        let (_third, silent) = dial(&world, &ca, 10).await;
+        let (_third, silent) = dial(&world, &ca, 11).await;
         assert_eq!(told(&silent).await, (4, "hello exchange timed out after 5s".into()));
     });
 }

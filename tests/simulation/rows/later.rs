@@ -2,7 +2,7 @@
 
 use cluster_quic::Event;
 use kit::ed25519::{Ca, Claims};
-use kit::raw::{self, ALPN, Hello, TELL, framed};
+use kit::raw::{self, ALPN, TELL, framed};
 use kit::seeds::simulate;
 use quinn::{ConnectionError, RecvStream};
 use tokio::time::timeout;
@@ -43,8 +43,9 @@ fn a_later_version_and_this_one_use_what_both_know() {
 
         // The greeting has an extension, and an unknown message comes after it.
         let mut control = connection.open_uni().await.unwrap();
-        let extensions = vec![(40_000, b"later".to_vec())];
-        let greeting = raw::greeting(&Hello { extensions, ..hello(&world) });
+        let mut hello = hello(&world);
+        hello.extensions.push((40_000, b"later".to_vec()));
+        let greeting = raw::greeting(&hello);
         control.write_all(&greeting).await.unwrap();
         control.write_all(&framed(&[LATER, 1, 2, 3])).await.unwrap();
         let up = |world: &CheckedCluster| world.is_connected(0, 1);

@@ -9,7 +9,7 @@
 //! | 4 | silence, short or long | only a long silence ends the connection |
 //! | 5 | one-way partition | both sides end the connection |
 //! | 6 | a flapping link | dials back off, no task leaks |
-//! | 7 | MTU black hole | packets shrink; the connection stays, unless the peer runs 0.1.2 and both send in bulk |
+//! | 7 | MTU black hole | packets shrink; the connection stays |
 //! | 8 | a peer's port changes | the connection survives a change of the dialler's port; after a change of the acceptor's, the nodes reconnect |
 //! | 9 | socket send errors | the connection stays |
 //! | 10 | the receiver is killed | the sender notices its restart |
@@ -26,7 +26,7 @@
 //! | 21 | wrong certificates | refused with the reason |
 //! | 22 | a member claims another member's address, or connects with an old incarnation while a newer one is alive | refused |
 //! | 23 | certificates change under load | nothing lost or duplicated |
-//! | 24 | another cluster or wire version | refused on both sides |
+//! | 24 | another cluster or wire version, or an older release | refused on both sides |
 //! | 25 | all of it at random | the counts are exact; a store over Raft is linearizable |
 
 mod calls;

@@ -10,9 +10,9 @@ use cluster_quic::{
 };
 use kit::HOST;
 use kit::ed25519::{Ca, Claims};
-use kit::raw::{self, ALPN, Hello};
+use kit::raw::{self, ALPN, Flow, Hello, Link};
 use kit::seeds::simulate;
-use quinn::{Connection, Endpoint};
+use quinn::Endpoint;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::strangers::{hello, lone};
@@ -54,8 +54,12 @@ async fn come_again(world: &CheckedCluster, ca: &Ca, member: Member, times: u64)
             }
             Member::ReadsAndAcknowledgesNothing => {
                 while let Ok(mut stream) = connection.accept_uni().await {
+                    let connection = connection.clone();
                     tokio::spawn(async move {
-                        while let Ok(Some(_)) = stream.read_chunk(64 * 1024, true).await {}
+                        while let Ok(Some(chunk)) = stream.read_chunk(64 * 1024, true).await {
+                            let end = chunk.offset + chunk.bytes.len() as u64;
+                            connection.send_flow(Flow::Consumed, stream.id(), end).await;
+                        }
                     });
                 }
             }
@@ -156,7 +160,7 @@ fn row_19_a_member_that_leaves_over_and_over_holds_its_tells_no_longer() {
 /// greeted.
 async fn beside_a_member(
     adapt: impl Fn(ConfigBuilder) -> ConfigBuilder + 'static,
-) -> (CheckedCluster, Endpoint, Connection) {
+) -> (CheckedCluster, Endpoint, Link) {
     let ca = Ca::new();
     let pipe = Pipe { delay: MS(5), ..Pipe::default() };
     let mut world = CheckedCluster::quic_with(19, 3, pipe, ca.identity(), adapt);
@@ -167,8 +171,8 @@ async fn beside_a_member(
     let (endpoint, connected) = raw::dial(&network, from, to, &ca, Some(&certificate), ALPN).await;
     let connection = connected.unwrap();
     raw::greet(&connection, &hello(&world)).await;
-    let up = |world: &CheckedCluster| world.is_connected(0, 1);
-    world.until("the member is accepted", SECS(5), up).await;
+    // Dropping the stream would stop the node's control lane.
+    std::mem::forget(connection.accept_uni().await.unwrap());
     (world, endpoint, connection)
 }
 
@@ -209,15 +213,19 @@ fn row_19_a_tell_that_comes_a_byte_a_second_costs_nobody_anything() {
     });
 }
 
-/// Begins to send a frame of 15 MiB, and stops after `most` bytes or when nothing is accepted for 5 s. Returns how
-/// many bytes were accepted.
-async fn half_a_frame(connection: &Connection, lane: u8, most: usize) -> usize {
+/// Begins to send a frame of 15 MiB, and stops after `most` bytes or when the window stays closed for 5 s.
+/// Returns how many bytes it has sent.
+async fn half_a_frame(connection: &Link, lane: u8, most: usize) -> usize {
     let mut stream = connection.open_uni().await.unwrap();
-    stream.write_all(&raw::stream(lane, &(15_u32 << 20).to_be_bytes())).await.unwrap();
-    let (piece, mut sent) = (vec![0x5a; 64 * 1024], 0);
-    while sent < most {
-        match timeout(SECS(5), stream.write(&piece[..piece.len().min(most - sent)])).await {
-            Ok(n) => sent += n.unwrap(),
+    let head = raw::stream(lane, &(15_u32 << 20).to_be_bytes());
+    stream.write_all(&head).await.unwrap();
+    let (mut sent, mut consumed) = (0, 0);
+    loop {
+        let limit = most.min(consumed + Link::BASE_WINDOW - head.len());
+        stream.write_all(&vec![0x5a; limit - sent]).await.unwrap();
+        sent = limit;
+        match timeout(SECS(5), connection.consumed(stream.id())).await {
+            Ok(offset) => consumed = offset as usize,
             Err(_) => break,
         }
     }

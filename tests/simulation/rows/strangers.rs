@@ -266,6 +266,49 @@ fn row_24_another_wire_version_is_refused_on_both_sides_without_a_storm() {
     });
 }
 
+/// The oldest nodes know no flow stream. Later ones lack an extension.
+#[test]
+fn row_24_an_older_release_is_refused_with_the_cause() {
+    let ca = Ca::new();
+    let good = ca.issue(&Claims::default());
+    for (alpn, cause) in [("cluster-quic/1", "0.1.6"), (ALPN, "lacks extension 14")] {
+        let check = |error: AssociationError| {
+            assert!(
+                matches!(&error, AssociationError::Version(why) if why.contains(cause)),
+                "{error}"
+            );
+        };
+        let older = |world: &CheckedCluster| {
+            let mut hello = hello(world);
+            hello.extensions.pop();
+            hello
+        };
+        simulate(async || {
+            let mut world = lone(&ca);
+            let acceptor = raw::server(world.network(), socket_address(1), &ca, &good, alpn);
+            let accepted = older(&world);
+            tokio::spawn(async move {
+                loop {
+                    raw::accept(&acceptor, &accepted).await;
+                }
+            });
+            check(dial_failures(&mut world, SECS(1)).await.0);
+        });
+        simulate(async || {
+            let world = lone(&ca);
+            let mut events = world.nodes[0].life().transport().events();
+            let (from, to) = (socket_address(1), socket_address(0));
+            let (_endpoint, connected) =
+                raw::dial(world.network(), from, to, &ca, Some(&good), alpn).await;
+            if let Ok(connection) = connected {
+                burst_in(&connection, &older(&world)).await;
+            }
+            check(refused(&mut events).await);
+            assert_eq!(world.delivered(), 0);
+        });
+    }
+}
+
 /// Checks the tests above: the same stranger with a good certificate is accepted.
 #[test]
 fn row_21_a_good_certificate_of_the_same_make_is_accepted() {

@@ -47,7 +47,6 @@ struct Watch {
 struct Connection {
     process: Incarnation,
     association: u64,
-    keeps_watches: bool,
 }
 
 impl WatchedNode {
@@ -188,10 +187,8 @@ impl Inner {
                 continue;
             }
             match self.connection(address) {
-                Some(it) if it.keeps_watches && it.association == node.association => {
-                    node.request(1)
-                }
-                // After a reconnect, the other node may have forgotten the watches. One of 0.1.5 or earlier may do so at any time.
+                Some(it) if it.association == node.association => node.request(1),
+                // After a reconnect, the other node may have forgotten the watches.
                 Some(Connection { process, association, .. }) => {
                     node.association = association;
                     // Most often events have said so before. But they may be missed.
@@ -241,11 +238,9 @@ impl Inner {
     fn connection(&self, node: &Address) -> Option<Connection> {
         let peer = self.transport.upgrade()?.registry().get(node)?;
         let status = peer.status();
-        let link = status.link.as_ref().filter(|_| status.state == Some(PeerState::Connected))?;
-        Some(Connection {
-            process: status.incarnation?,
-            association: status.associations,
-            keeps_watches: link.extensions().keeps_watches,
-        })
+        if status.link.is_none() || status.state != Some(PeerState::Connected) {
+            return None;
+        }
+        Some(Connection { process: status.incarnation?, association: status.associations })
     }
 }

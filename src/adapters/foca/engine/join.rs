@@ -1,7 +1,7 @@
 //! Asks for the list of members, and responds to that request.
 //!
-//! foca responds to an `Announce` with one `Feed`, which has as many random members as fit into a packet. Larger packets would be
-//! refused by older nodes. So a node that is asked for the whole list first sends it in `Gossip` packets. The lane keeps their order,
+//! foca responds to an `Announce` with one `Feed`, which has as many random members as fit into a packet. foca refuses
+//! larger packets. So a node that is asked for the whole list first sends it in `Gossip` packets. The lane keeps their order,
 //! and the `Feed` marks the end.
 
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::wire::address::{Address, Incarnation};
 /// no seed has a list when a cluster starts.
 const JOINING_DELAY: Duration = Duration::from_millis(500);
 
-/// Which members a node asks for. It travels as the `renewal` of the `Announce`'s receiver, which older nodes ignore.
+/// Which members a node asks for. It travels as the `renewal` of the `Announce`'s receiver.
 #[derive(Clone, Copy)]
 pub(super) enum List {
     Sample = 0,

@@ -14,7 +14,7 @@ use super::window::Windows;
 use crate::backend::BidiError;
 use crate::error::AssociationError;
 use crate::node_state::memory::Charge;
-use crate::wire::flow::{MAX_EXTRA, Message};
+use crate::wire::flow::{INITIAL_WINDOW, MAX_EXTRA, Message};
 
 /// A smaller piece is charged this many bytes, because it keeps a larger block allocated.
 const MIN_CHARGE: u64 = 1024;
@@ -258,10 +258,6 @@ impl Ledger {
     /// Applies a message from the peer. One about a stream that has ended is ignored.
     pub(super) fn receive(&mut self, message: Message) {
         match message {
-            Message::BaseWindow { bytes } => {
-                self.windows.base = self.windows.base.max(bytes);
-                self.streams.values_mut().for_each(Account::wake);
-            }
             Message::MaxWindow { bytes } => {
                 self.credit().max_window = bytes.min(MAX_EXTRA);
                 self.streams.values_mut().for_each(Account::wake);
@@ -301,21 +297,20 @@ impl Ledger {
         if self.windows.credit.is_ample() {
             return None;
         }
-        let extra = account.tuner.request(self.windows.base)?;
+        let extra = account.tuner.request(INITIAL_WINDOW)?;
         Some(Message::Request { stream: id, extra })
     }
 
     /// Appends requests that return unused windows and credit. Returns whether there may be more to return later.
     pub(super) fn shrink(&mut self, cwnd: u64, requests: &mut Vec<Message>) -> bool {
         requests.extend(self.credit().tick(cwnd));
-        let base = self.windows.base;
         self.tuned.retain(|&stream| {
             let Some(account) = self.streams.get_mut(&stream) else { return false };
             if account.finished && account.unacked() == 0 {
                 // The peer returns no credit after the end, so the window would never look unused.
                 account.tuner = Tuner::default();
             }
-            let extra = account.tuner.shrink(base, account.outstanding());
+            let extra = account.tuner.shrink(INITIAL_WINDOW, account.outstanding());
             requests.extend(extra.map(|extra| Message::Request { stream, extra }));
             account.tuner.has_grown()
         });

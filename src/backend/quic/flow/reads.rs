@@ -1,4 +1,4 @@
-//! Moves a stream's bytes from quinn into its [`Buffer`]: in order, as they have arrived, or only on demand.
+//! Moves a stream's bytes from quinn into its [`Buffer`]: in order, or as they have arrived.
 
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
@@ -48,21 +48,4 @@ pub(super) fn read_unordered(
         reassembly.insert(chunk.offset, chunk.bytes, consumed, buffer);
     }
     Poll::Ready(Ok(End::Overrun))
-}
-
-pub(super) fn read_up_to(
-    cx: &mut Context<'_>,
-    stream: &mut RecvStream,
-    buffer: &mut Buffer,
-    wanted: usize,
-) -> Poll<Result<End, ReadError>> {
-    loop {
-        // A read of no bytes still finds a reset. `received_reset` would leave a waker in quinn that nothing removes.
-        let max = wanted.saturating_sub(buffer.len());
-        match ready!(pin!(stream.read_chunk(max, true)).poll(cx))? {
-            Some(_) if max == 0 => return Poll::Pending,
-            Some(chunk) => buffer.push(chunk.bytes),
-            None => return Poll::Ready(Ok(End::Finished)),
-        }
-    }
 }

@@ -4,16 +4,14 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
-use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 use quinn::{Dir, ReadError, RecvStream, VarInt};
 use tokio::sync::SetOnce;
-use tokio::time::timeout;
 
 use super::buffer::Buffer;
 use super::credit::MIN_WINDOW;
-use super::reads::{End, read_all, read_unordered, read_up_to};
+use super::reads::{End, read_all, read_unordered};
 use super::reassembly::Reassembly;
 use super::state::{Flow, Job, Terms};
 use super::task::FlowTask;
@@ -23,12 +21,6 @@ use crate::node_state::decisions::log_decision;
 use crate::node_state::memory::Charge;
 use crate::util::sync::Mutex;
 use crate::wire::flow::{INITIAL_WINDOW, Message};
-
-/// How far a stream is read ahead without a flow stream, so that the end of a short one is noticed.
-const READ_AHEAD: usize = 1024;
-
-/// How often such a stream is checked for a reset, once its end is awaited.
-const RESET_CHECK: Duration = Duration::from_millis(250);
 
 /// The read offset is reported in steps of this fraction of the window.
 const REPORT_STEPS: u64 = 8;
@@ -50,8 +42,6 @@ pub(in crate::backend::quic) struct Inbound {
     id: u64,
     /// Whether the flow task is going to drain the stream.
     queued: AtomicBool,
-    /// Whether the flow task checks the stream for a reset.
-    watched: AtomicBool,
     /// Set for a byte stream whose two sides send [`Message::Stopped`].
     pub(super) announces_stop: AtomicBool,
     state: Mutex<State>,
@@ -94,7 +84,6 @@ impl Receiver {
             flow: Arc::clone(&task.flow),
             id,
             queued: AtomicBool::new(false),
-            watched: AtomicBool::new(false),
             announces_stop: AtomicBool::new(false),
             state: Mutex::new(State {
                 stream: Some(stream),
@@ -104,7 +93,7 @@ impl Receiver {
             }),
             end: SetOnce::new(),
         });
-        inbound.fill(&mut inbound.state.lock(), READ_AHEAD);
+        inbound.fill(&mut inbound.state.lock());
         Self { inbound }
     }
 
@@ -126,9 +115,6 @@ impl Receiver {
     ) -> Poll<Result<bool, BidiError>> {
         let inbound = &self.inbound;
         let mut state = inbound.state.lock();
-        if !inbound.flow.negotiated {
-            inbound.fill(&mut state, max + READ_AHEAD);
-        }
         if state.buffer.len() == 0 {
             if let Some(end) = inbound.end.get() {
                 return Poll::Ready(end.clone().map(|()| false));
@@ -209,22 +195,8 @@ impl Drop for Receiver {
 }
 
 impl Inbound {
-    /// Set when nothing more will arrive. An error if the peer has reset the stream, or the connection has ended.
-    pub(in crate::backend::quic) fn end(&self) -> &SetOnce<Result<(), BidiError>> {
-        &self.end
-    }
-
-    /// Waits for the [end](Self::end), and also notices a reset behind bytes that are unread in quinn.
-    pub(in crate::backend::quic) async fn ended(self: &Arc<Self>) -> Result<(), BidiError> {
-        if !self.flow.negotiated && !self.watched.swap(true, Ordering::Relaxed) {
-            let this = Arc::clone(self);
-            self.flow.spawn(async move {
-                while !this.end.initialized() {
-                    this.wake_by_ref();
-                    let _ = timeout(RESET_CHECK, this.end.wait()).await;
-                }
-            });
-        }
+    /// Waits until nothing more will arrive. An error if the peer has reset the stream, or the connection has ended.
+    pub(in crate::backend::quic) async fn ended(&self) -> Result<(), BidiError> {
         self.end.wait().await.clone()
     }
 
@@ -244,13 +216,8 @@ impl Inbound {
     }
 
     /// The window that costs the peer no credit.
-    fn window(&self, state: &State) -> u64 {
-        self.flow.terms.get().map_or(INITIAL_WINDOW, |terms| terms.base_window)
-            + state.extra.as_ref().map_or(0, Charge::bytes)
-    }
-
-    fn credit_terms(&self) -> Option<&Terms> {
-        self.flow.terms.get().filter(|terms| terms.gives_credit)
+    fn window(state: &State) -> u64 {
+        INITIAL_WINDOW + state.extra.as_ref().map_or(0, Charge::bytes)
     }
 
     /// A peer that leaves more bytes unread has broken the protocol.
@@ -259,15 +226,15 @@ impl Inbound {
         // most twice: as unread, and as credit that is not settled yet.
         let is_within_credit =
             |terms: &&Terms| terms.memory.read_ahead.held() <= terms.memory.account.total();
-        let with_credit = self.credit_terms().filter(is_within_credit);
-        self.window(state).max(with_credit.map_or(0, |terms| terms.max_window + MIN_WINDOW))
+        let with_credit = self.flow.terms.get().filter(is_within_credit);
+        Self::window(state).max(with_credit.map_or(0, |terms| terms.max_window + MIN_WINDOW))
     }
 
     fn report_step(&self, state: &State) -> u64 {
         // With credit the window is much larger, but the peer may run out of it.
-        let with_credit = self.credit_terms().map_or(0, |terms| terms.max_window / REPORT_STEPS);
+        let with_credit = self.flow.terms.get().map_or(0, |terms| terms.max_window / REPORT_STEPS);
         // Small steps behind a long backlog would make the peer send small packets (the silly window syndrome).
-        (self.window(state).max(state.buffer.len() as u64) / REPORT_STEPS)
+        (Self::window(state).max(state.buffer.len() as u64) / REPORT_STEPS)
             .max(with_credit.min(INITIAL_WINDOW / 2))
     }
 
@@ -275,8 +242,7 @@ impl Inbound {
         if let Some(unreserved) = &mut state.unreserved {
             unreserved.set(INITIAL_WINDOW.min(state.buffer.len() as u64));
         }
-        let covered = INITIAL_WINDOW + state.extra.as_ref().map_or(0, Charge::bytes);
-        let bytes = (state.buffer.len() as u64).saturating_sub(covered);
+        let bytes = (state.buffer.len() as u64).saturating_sub(Self::window(state));
         match (&mut state.backlog, self.flow.memory()) {
             (Some(backlog), _) => backlog.set(bytes),
             (None, Some(memory)) if bytes > 0 => {
@@ -289,10 +255,9 @@ impl Inbound {
     /// Lets the peer's requests reach the stream. That waits for the first report, so the window of an unread stream does not grow.
     fn register(self: &Arc<Self>, state: &mut State) {
         // A lane's first read may take most of a window before it finds that it has to wait. Bit 1 of an id marks lanes.
-        let is_read = self.id & 2 == 0 || state.consumed >= self.window(state);
+        let is_read = self.id & 2 == 0 || state.consumed >= Self::window(state);
         if is_read
             && state.extra.is_none()
-            && self.flow.negotiated
             && let Some(memory) = self.flow.memory()
         {
             state.extra = Some(memory.windows.charge(0));
@@ -306,10 +271,9 @@ impl Inbound {
         }
     }
 
-    /// Takes what quinn has: everything, or without a flow stream until `wanted` bytes are buffered. If quinn has no more, it
-    /// wakes `self` when it has.
-    fn fill(self: &Arc<Self>, state: &mut State, wanted: usize) {
-        self.take_from_quinn(state, wanted);
+    /// Takes all that quinn has. quinn wakes `self` when it has more.
+    fn fill(self: &Arc<Self>, state: &mut State) {
+        self.take_from_quinn(state);
         if state.reader.is_none() && self.flow.is_under_pressure() {
             // Nobody may read these bytes for long, and their packets are larger than their charge.
             state.buffer.compact();
@@ -317,21 +281,19 @@ impl Inbound {
         self.charge_backlog(state);
     }
 
-    fn take_from_quinn(self: &Arc<Self>, state: &mut State, wanted: usize) {
+    fn take_from_quinn(self: &Arc<Self>, state: &mut State) {
         let window = self.limit(state);
-        let in_flight = self.window(state) + self.flow.credit_given.load(Ordering::Relaxed);
+        let in_flight = Self::window(state) + self.flow.credit_given.load(Ordering::Relaxed);
         let Some(stream) = &mut state.stream else { return };
         let waker = Waker::from(Arc::clone(self));
         let cx = &mut Context::from_waker(&waker);
-        let read = if !self.flow.negotiated {
-            read_up_to(cx, stream, &mut state.buffer, wanted)
-        } else if state.shrinks && state.reassembly.is_none() {
+        let read = if state.shrinks && state.reassembly.is_none() {
             // With nothing buffered, quinn would change the order and keep the index.
             let peeked = pin!(stream.read_chunk(0, true)).poll(cx);
             match peeked {
                 Poll::Ready(Ok(Some(_))) => {
                     state.reassembly = Some(Reassembly::default());
-                    return self.take_from_quinn(state, wanted);
+                    return self.take_from_quinn(state);
                 }
                 read => read.map_ok(|_| End::Finished),
             }
@@ -374,7 +336,7 @@ impl Inbound {
     /// Moves the extra window towards `wanted`, and returns it.
     pub(super) fn resize(&self, wanted: u64) -> u64 {
         let state = &mut *self.state.lock();
-        let (window, unread) = (self.window(state), state.buffer.len() as u64);
+        let (window, unread) = (Self::window(state), state.buffer.len() as u64);
         let (Some(extra), Some(terms)) = (&mut state.extra, self.flow.terms.get()) else {
             return 0;
         };
@@ -388,7 +350,7 @@ impl Inbound {
             state.reported = state.consumed;
             self.flow.consumed(self.id, state.consumed);
         } else if keeps_up && state.stream.is_some() {
-            let wanted = wanted.min(terms.max_window.saturating_sub(terms.base_window));
+            let wanted = wanted.min(terms.max_window.saturating_sub(INITIAL_WINDOW));
             // The windows of streams that have stalled must not starve one that has been read for long.
             extra.grow_towards_with_earned(wanted, state.consumed / READ_PER_WINDOW);
         } else if !keeps_up && wanted > extra.bytes() {
@@ -408,7 +370,7 @@ impl Inbound {
         let mut state = self.state.lock();
         // What is left from the last time is a backlog.
         state.buffer.compact();
-        self.fill(&mut state, READ_AHEAD);
+        self.fill(&mut state);
         let has_news = state.buffer.len() > 0 || state.stream.is_none();
         let reader = state.reader.take_if(|_| has_news);
         drop(state);

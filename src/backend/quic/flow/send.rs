@@ -159,10 +159,9 @@ impl SendHalf for Sender {
     fn set_traffic(&mut self, traffic: Traffic) {
         self.policy = traffic.into();
         if traffic == Traffic::ByteStream
-            && let Some(terms) = self.outbound.flow.terms.get()
             && let Some(Open { reverse: Some(reverse), .. }) = &*self.outbound.stream.lock()
         {
-            reverse.announces_stop.store(terms.announces_stops, Ordering::Relaxed);
+            reverse.announces_stop.store(true, Ordering::Relaxed);
         }
         // A batch may be tiny, as a call may.
         if traffic != Traffic::Batch {
@@ -224,7 +223,7 @@ impl SendHalf for Sender {
         if booking.needs_credit {
             flow.submit(Job::RenewCredit);
         }
-        if booking.tight && flow.negotiated {
+        if booking.tight {
             flow.submit(Job::Tune(id));
         }
         if let Some(out) = &mut *stream {

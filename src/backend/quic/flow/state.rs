@@ -19,14 +19,11 @@ use crate::config::memory::CONNECTION_BYTES;
 use crate::error::AssociationError;
 use crate::node_state::memory::PeerMemory;
 use crate::util::sync::{Mutex, MutexGuard};
-use crate::wire::control::Extensions;
-use crate::wire::flow::{INITIAL_WINDOW, Message};
+use crate::wire::flow::Message;
 use crate::wire::parts::Token;
 
 /// It does not keep the connection alive.
 pub(in crate::backend::quic) struct Flow {
-    /// Whether both sides have a flow stream.
-    pub(in crate::backend::quic) negotiated: bool,
     pub(in crate::backend::quic) closing: Closing,
     /// Set if the peer joins large packets.
     pub(in crate::backend::quic) peer_token: SetOnce<Token>,
@@ -45,12 +42,8 @@ pub(in crate::backend::quic) struct Flow {
 /// What this node accepts from an admitted peer.
 pub(super) struct Terms {
     pub(super) memory: Arc<PeerMemory>,
-    /// How many unread bytes each stream may always have, and how many at most.
-    pub(super) base_window: u64,
+    /// How many unread bytes each stream may have at most.
     pub(super) max_window: u64,
-    pub(super) gives_credit: bool,
-    /// Whether both sides send [`Message::Stopped`].
-    pub(super) announces_stops: bool,
 }
 
 /// Work for the connection's flow task.
@@ -88,27 +81,16 @@ pub(super) enum Job {
 }
 
 impl Flow {
-    /// Lets the peer go beyond the initial windows: with credit if it knows that, and otherwise with a larger base window.
-    pub(in crate::backend::quic) fn admit(
-        &self,
-        config: &Config,
-        memory: &Arc<PeerMemory>,
-        extensions: Extensions,
-    ) {
-        let terms = self.terms.get_or_init(|| Terms {
-            memory: Arc::clone(memory),
-            base_window: if extensions.credit { INITIAL_WINDOW } else { config.base_window },
-            max_window: config.max_window(),
-            gives_credit: extensions.credit,
-            announces_stops: extensions.own_streams,
-        });
+    /// Lets the peer go beyond the initial windows, with credit.
+    pub(in crate::backend::quic) fn admit(&self, config: &Config, memory: &Arc<PeerMemory>) {
+        let terms = self
+            .terms
+            .get_or_init(|| Terms { memory: Arc::clone(memory), max_window: config.max_window() });
         // Not part of the terms, which the handles of streams keep after the connection's end.
         let connection = memory.connections.charge(CONNECTION_BYTES);
         self.spawn(pending().map(|()| drop(connection)));
-        self.send(match extensions.credit {
-            true => Message::MaxWindow { bytes: terms.max_window },
-            false => Message::BaseWindow { bytes: terms.base_window },
-        });
+        let bytes = if config.gives_credit { terms.max_window } else { 0 };
+        self.send(Message::MaxWindow { bytes });
     }
 
     /// `None` until the peer is admitted.
@@ -130,7 +112,7 @@ impl Flow {
 
     /// Keeps `stream` if it is the peer's flow stream, and returns any other.
     pub(in crate::backend::quic) fn intercept(&self, stream: RecvStream) -> Option<RecvStream> {
-        if !self.negotiated || stream.id().index() > 0 {
+        if stream.id().index() > 0 {
             return Some(stream);
         }
         self.submit(Job::Listen(stream));
@@ -146,14 +128,12 @@ impl Flow {
     }
 
     pub(in crate::backend::quic) fn send(&self, message: Message) {
-        if self.negotiated {
-            self.submit(Job::Send(message));
-        }
+        self.submit(Job::Send(message));
     }
 
     /// Replaces the stream's unsent read offset, so that those cannot pile up while the flow stream is blocked.
     pub(super) fn consumed(&self, stream: u64, offset: u64) {
-        if self.negotiated && self.offsets.lock().insert(stream, offset).is_none() {
+        if self.offsets.lock().insert(stream, offset).is_none() {
             self.submit(Job::Flush);
         }
     }

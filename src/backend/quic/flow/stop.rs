@@ -15,7 +15,7 @@ use super::send::Outbound;
 const FIRST_INTERVAL: Duration = Duration::from_millis(5);
 const LAST_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The same if the peer announces its stops. These probes are only for an announcement that has overtaken the stream's opening.
+/// The same for a byte stream, whose stop the peer announces. These probes are only for an announcement that has overtaken the stream's opening.
 const ANNOUNCED_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Watches one stream until it has ended. Dropping it ends the stream, because nobody else would wake its waiters.

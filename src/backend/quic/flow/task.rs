@@ -43,22 +43,15 @@ pub(in crate::backend::quic) struct FlowTask {
 
 impl FlowTask {
     /// Must be called within a tokio runtime, before any stream is opened.
-    pub(in crate::backend::quic) fn start(
-        connection: &Connection,
-        config: &Config,
-        negotiated: bool,
-    ) -> Arc<Self> {
+    pub(in crate::backend::quic) fn start(connection: &Connection, config: &Config) -> Arc<Self> {
         let (jobs, queue) = mpsc::unbounded_channel();
-        let peer_window = if negotiated { INITIAL_WINDOW } else { u64::MAX };
         let flow = Arc::new(Flow {
-            negotiated,
             closing: Closing::default(),
             peer_token: SetOnce::new(),
             terms: OnceLock::new(),
             credit_given: 0.into(),
             streams: 0.into(),
             ledger: Mutex::new(Ledger::new(Windows {
-                base: peer_window,
                 min_buffer: config.stream_window,
                 max_buffer: config.max_window(),
                 credit: Credit::default(),
@@ -81,9 +74,7 @@ impl FlowTask {
             connection_window: 0,
             start: Instant::now(),
         };
-        if negotiated {
-            task.open();
-        }
+        task.open();
         let task = tokio::spawn(poll_fn(move |cx| task.poll(cx))).abort_handle();
         Arc::new(Self { flow, task })
     }
@@ -198,7 +189,7 @@ impl Task {
     }
 
     fn give_credit(&mut self, settled: u64, wanted: u64, cx: &mut Context<'_>) {
-        let Some(terms) = self.flow.terms.get().filter(|terms| terms.gives_credit) else { return };
+        let Some(terms) = self.flow.terms.get() else { return };
         let response = self.grants.give_credit(&terms.memory, settled, wanted);
         self.flow.credit_given.store(self.grants.credit_bytes(), Ordering::Relaxed);
         self.send(response);
@@ -240,17 +231,14 @@ impl Task {
     }
 
     fn update_connection_window(&mut self) {
-        let Flow { streams, terms, negotiated, .. } = &*self.flow;
-        let base_window = terms.get().map_or(INITIAL_WINDOW, |terms| terms.base_window);
+        let Flow { streams, terms, .. } = &*self.flow;
         // Gossip, control and Raft may overdraw the credit.
-        let base = streams.load(Ordering::Relaxed) * base_window + 3 * MIN_WINDOW;
+        let base = streams.load(Ordering::Relaxed) * INITIAL_WINDOW + 3 * MIN_WINDOW;
         let window = self.grants.connection_window(base);
         // It only grows. quinn adds each increase to the peer's credit, but takes a decrease only out of later reads.
         if terms.get().is_some() && window > self.connection_window {
             self.connection_window = window;
-            // Without a flow stream, QUIC's stream windows bound the memory.
-            let window = VarInt::try_from(window).ok().filter(|_| *negotiated);
-            self.connection.set_receive_window(window.unwrap_or(VarInt::MAX));
+            self.connection.set_receive_window(VarInt::try_from(window).unwrap_or(VarInt::MAX));
         }
     }
 

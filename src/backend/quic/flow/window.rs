@@ -3,6 +3,7 @@
 use super::credit::{Credit, MIN_WINDOW};
 use super::shares::{Class, Policy};
 use super::tuner::Tuner;
+use crate::wire::flow::INITIAL_WINDOW;
 
 /// With credit, a tell lane or byte stream may get so many bytes ahead of a slow reader, as in gRPC. A call gets only what the path
 /// needs, because its receiver may hold it back to leave the link to others.
@@ -10,8 +11,6 @@ const READ_AHEAD: u64 = 4 * 1024 * 1024;
 
 /// What the windows of all sending streams of a connection depend on.
 pub(super) struct Windows {
-    /// How many unread bytes the peer accepts in each stream without credit.
-    pub(super) base: u64,
     /// How many bytes quinn may hold of one stream, at first and at most, because a peer may claim a window of any size. A piece at
     /// each end comes on top.
     pub(super) min_buffer: u64,
@@ -26,7 +25,7 @@ impl Windows {
 
     /// The window that costs no credit.
     pub(super) fn own(&self, tuner: &Tuner) -> u64 {
-        self.base.saturating_add(tuner.extra())
+        INITIAL_WINDOW.saturating_add(tuner.extra())
     }
 
     pub(super) fn with_credit(&self, tuner: &Tuner, policy: Policy) -> u64 {

@@ -1,6 +1,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use tokio::time::timeout;
 
 use super::*;
@@ -34,7 +35,7 @@ async fn a_read_of_a_reset_lane_waits_until_the_connection_is_closed() {
     // Dropping a writer that has not finished resets its lane.
     drop(writer);
     let reset = async {
-        while !reader.stream.shared().end().initialized() {
+        while reader.stream.shared().ended().now_or_never().is_none() {
             let read = timeout(Duration::from_millis(1), reader.read(&mut chunks)).await;
             assert!(read.is_err(), "{read:?}");
         }

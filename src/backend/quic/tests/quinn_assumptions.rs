@@ -12,6 +12,7 @@ use quinn::{Connection, Runtime, TokioRuntime};
 use quinn_proto::RttEstimator;
 
 use super::*;
+use crate::backend::quic::settings::with_quic_flow_control;
 
 const LIMIT: Duration = Duration::from_secs(30);
 const MTU: u64 = 1200;
@@ -87,9 +88,9 @@ impl Pair {
         let config = Config::builder("test").build().unwrap();
         let Parts { settings, mut server, mut client } =
             parts(&config, &identity, 0, None).unwrap();
-        server.transport_config(Arc::new(transport_config(&config)));
+        server.transport_config(Arc::new(with_quic_flow_control(&config)));
         if let Some(spy) = spy {
-            let mut transport = transport_config(&config);
+            let mut transport = with_quic_flow_control(&config);
             transport
                 .congestion_controller_factory(Arc::new(spy.clone()))
                 .mtu_discovery_config(None);

@@ -168,8 +168,7 @@ impl Outcome {
         ))?;
         self.node = Some(Node {
             incarnation: incarnation.0,
-            #[allow(deprecated)]
-            wire_version: shown.wire_version,
+            wire_version: 1,
             alpn: tame(&shown.protocol),
             tell_lanes: shown.tell_lanes,
             stream_window: shown.stream_window,

@@ -18,7 +18,7 @@ use crate::sync::Mutex;
 use crate::visitor::any;
 
 /// The library's protocol name. Without it the node would break the handshake off first.
-const ALPN: &[u8] = b"cluster-quic/1";
+const ALPN: &[u8] = b"cluster-quic/1+flow";
 
 /// Returns the certificate (DER) that the server at `to` shows for `host`, if it shows one.
 pub(super) async fn certificate(to: SocketAddr, host: &str, limit: Duration) -> Option<Vec<u8>> {

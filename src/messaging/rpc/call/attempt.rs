@@ -22,9 +22,8 @@ use crate::peer::permits::Permit;
 use crate::wire::batch::MAX_MESSAGE;
 use crate::wire::bidi::{Kind, Tier};
 use crate::wire::call::{
-    CONTINUE, HEADER_BYTES, Priority, is_success, read_response, set_time_left, unpack_request,
+    CONTINUE, HEADER_BYTES, Priority, is_success, read_response, set_time_left,
 };
-use crate::wire::control::Extensions;
 use crate::wire::frame::{CHUNK, PREFIX};
 use crate::wire::message::Message;
 
@@ -37,8 +36,6 @@ pub(super) struct Attempt {
     /// `None` once it is being sent.
     pub(super) request: Option<Held>,
     pub(super) typed: bool,
-    /// Whether it carries the values of a context.
-    pub(super) has_values: bool,
     pub(super) tier: Tier,
     pub(super) deadline: Instant,
     pub(super) priority: Option<Priority>,
@@ -111,13 +108,7 @@ impl Attempt {
         of_name: &CallsOfName,
         permit: &Permit,
     ) -> Result<Bytes, CallError> {
-        let (extensions, limits) = (link.extensions(), &peer.limits().outgoing);
-        if !extensions.bidi || (self.has_values && !extensions.services) {
-            return Err(CallError::Unsupported);
-        }
-        if let Some(request) = self.request.as_mut().filter(|_| self.typed && !extensions.packed) {
-            unpack_request(&mut request.message).map_err(CallError::unsendable)?;
-        }
+        let limits = &peer.limits().outgoing;
         (self.on_timeout, self.limit) = (CallError::TooMany, Limit::MaxCalls);
         let admitted =
             admit(&**link, &peer.address, link.call_limit(&limits.permits), self.tier).await;
@@ -145,12 +136,12 @@ impl Attempt {
         link: &dyn DynCallerLink,
         permit: &Permit,
     ) -> Reply {
-        let (tier, extensions) = (self.tier, link.extensions());
-        let may_be_refused = extensions.early_refusals && is_large(&request.message);
+        let tier = self.tier;
+        let may_be_refused = is_large(&request.message);
         let expects_continue =
             may_be_refused && tier != Tier::Reserved && peer.limits().expects_continue();
         if expects_continue {
-            Kind::ExpectsContinue(extensions.tier(tier)).write_into(&mut request.message.buf);
+            Kind::ExpectsContinue(tier).write_into(&mut request.message.buf);
         }
         let (parts, header) =
             (parts_of(request, &peer.node), expects_continue.then_some(PREFIX + 1 + HEADER_BYTES));
@@ -214,15 +205,16 @@ impl Attempt {
         of_name: &CallsOfName,
         permit: &Permit,
     ) -> Result<Started, CallError> {
-        let (extensions, batches, outgoing) =
-            (link.extensions(), &peer.batches, &peer.limits().outgoing);
+        let (batches, outgoing) = (&peer.batches, &peer.limits().outgoing);
         let cost =
             self.request.as_ref().and_then(|request| cost(&request.message, of_name, self.tier));
         let mut room = None;
-        if let Some(cost) = cost.filter(|_| extensions.batches && peer.node.config.call_batches) {
+        if peer.node.config.call_batches
+            && let Some(cost) = cost
+        {
             let open = batches.newest().filter(|batch| Arc::ptr_eq(&batch.link, link));
-            if let Some(ticket) = open
-                .and_then(|batch| batch.join(cost, || self.take_request(peer, extensions, permit)))
+            if let Some(ticket) =
+                open.and_then(|batch| batch.join(cost, || self.take_request(peer, permit)))
             {
                 return Ok(Started::InBatch(ticket));
             }
@@ -232,7 +224,7 @@ impl Attempt {
             }
         }
         let (mut out, arriving) = link.open_call().await.map_err(CallError::ConnectionLost)?;
-        let call = self.take_request(peer, extensions, permit).ok_or(CallError::Expired)?;
+        let call = self.take_request(peer, permit).ok_or(CallError::Expired)?;
         if let Some(room) = room {
             out.set_traffic(Traffic::Batch);
             let (batch, ticket) = batches.begin(link, room, call);
@@ -246,12 +238,7 @@ impl Attempt {
     }
 
     /// Completes the request, which counts as sent from now on. `None` if the deadline has passed.
-    fn take_request(
-        &mut self,
-        peer: &PeerCore,
-        extensions: Extensions,
-        permit: &Permit,
-    ) -> Option<(Held, Terms)> {
+    fn take_request(&mut self, peer: &PeerCore, permit: &Permit) -> Option<(Held, Terms)> {
         let is_across_runtimes = peer.node.is_across_runtimes();
         let (now, Self { tier, typed, deadline, .. }) = (Instant::now(), &*self);
         let terms = Terms {
@@ -264,7 +251,7 @@ impl Attempt {
         // A timeout polls its future before its timer.
         let mut request = self.request.take_if(|_| now < terms.deadline)?;
         self.progress.on_sent();
-        stamp(&mut request.message, extensions.tier(terms.tier), permit, now, terms.deadline);
+        stamp(&mut request.message, terms.tier, permit, now, terms.deadline);
         self.on_timeout = CallError::DeadlinePassed;
         Some((request, terms))
     }

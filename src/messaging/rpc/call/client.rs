@@ -50,22 +50,12 @@ pub(super) async fn run(
     Options { fail_fast, choice, typed, is_grpc, .. }: Options,
     progress: Progress,
 ) -> Result<Bytes, CallError> {
-    let (deadline, has_values) =
-        (context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT)), context.has_values());
+    let deadline = context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT));
     let (priority, began) = (context.priority, Instant::now());
     let is_large = is_large(&request);
     let (on_timeout, limit) = (CallError::TooMany, Limit::MaxCalls);
-    let mut call = Attempt {
-        request: None,
-        typed,
-        has_values,
-        tier,
-        deadline,
-        priority,
-        on_timeout,
-        limit,
-        progress,
-    };
+    let mut call =
+        Attempt { request: None, typed, tier, deadline, priority, on_timeout, limit, progress };
     let watched = (fail_fast != FailFast::Never).then_some((peer, choice));
     let until_sent = (fail_fast == FailFast::UntilSent).then(|| call.progress.clone());
     let state = || peer.limits().outgoing.permits.describe(tier, Some(of_name.id));

@@ -9,12 +9,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::CallError;
+use crate::messaging::rpc::feed::pushed::Rest;
 use crate::peer::Peer;
 use crate::util::tasks::{BoxFuture, before_serde};
 use crate::util::text::error_text;
-use crate::wire::call::{Response, put_copied, put_shared, response};
+use crate::wire::call::{put_copied, put_shared, response};
 use crate::wire::codec;
-use crate::wire::frame::CHUNK;
+use crate::wire::frame::{CHUNK, PREFIX};
+use crate::wire::message::Message;
+use crate::wire::typed::is_error;
 
 /// A user's handler for the calls of one name.
 pub(crate) struct CallHandler(pub(crate) Respond);
@@ -24,6 +27,27 @@ type Respond = Box<dyn Fn(Peer, &str, Bytes) -> Responding + Send + Sync>;
 
 /// Makes the encoded response.
 type Responding = BoxFuture<'static, Result<Response, CallError>>;
+
+/// An encoded response.
+pub(crate) enum Response {
+    Raw(Message),
+    Typed(Message),
+    /// The first part of a gRPC response, which is a typed payload, and its further parts.
+    #[cfg_attr(not(feature = "tonic"), expect(dead_code))]
+    Continued(Message, Box<Rest>),
+}
+
+impl Response {
+    /// Whether it holds the error of a typed handler.
+    pub(super) fn is_error(&self) -> bool {
+        match self {
+            Self::Raw(_) => false,
+            Self::Typed(message) | Self::Continued(message, _) => {
+                is_error(&message.buf[PREFIX + 1..])
+            }
+        }
+    }
+}
 
 impl CallHandler {
     pub(super) fn respond(&self, from: Peer, name: &str, request: Bytes) -> Responding {

@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
 use super::admission::{Admission, Unanswered};
-use super::handler::CallHandler;
+use super::handler::{CallHandler, Response};
 use super::large::{Large, Received};
 use super::throttle::{Clearance, Throttle, send_response};
 use super::trace;
@@ -40,7 +40,7 @@ use crate::util::logging::unfiltered_span;
 use crate::util::tasks::{after, until};
 use crate::wire::bidi::Tier;
 use crate::wire::call::{
-    CONTINUE, Header, LIST, Refusal, Request, Response, read_header, read_request, refuse,
+    CONTINUE, Header, LIST, Refusal, Request, read_header, read_request, refuse,
 };
 use crate::wire::context::MAX_CONTEXT;
 use crate::wire::flow::INITIAL_WINDOW;
@@ -103,22 +103,14 @@ impl<R: ReceiveHalf> Source<R> {
         Some(read_request(message).is_some_and(|request| request.name == LIST))
     }
 
-    /// Gets rid of a refused request. A caller without `early_refusals` reads no response before it has sent everything.
-    async fn discard(self, early_refusals: bool) -> Option<()> {
-        async fn skip(arriving: &mut impl ReceiveHalf, mut left: usize) -> Option<()> {
+    /// Gets rid of a refused request. Only the caller of a large one reads a response before it has sent everything.
+    async fn discard(self) -> Option<()> {
+        if let Self::Stream(mut arriving, mut left) = self {
             while left > 0 {
-                left -= receive(arriving, left.min(SMALL_MESSAGE)).await.ok()?.len();
+                left -= receive(&mut arriving, left.min(SMALL_MESSAGE)).await.ok()?.len();
             }
-            Some(())
         }
-        match self {
-            Self::Stream(mut arriving, len) => skip(&mut arriving, len).await,
-            Self::Large(mut large) if !early_refusals => {
-                let left = large.unread();
-                skip(&mut large.arriving, left).await
-            }
-            Self::Large(_) | Self::Read(_) => Some(()),
-        }
+        Some(())
     }
 }
 
@@ -176,7 +168,7 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
         };
         if let Some(refusal) = rejected.map(|error| reject(callee, error)) {
             // Such a node holds no requests, so it needs no memory for calls.
-            Box::pin(source.discard(negotiated.extensions.early_refusals)).await?;
+            Box::pin(source.discard()).await?;
             return Some((refusal, None));
         }
         let limits = &peer.limits().incoming;
@@ -244,15 +236,7 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
         pipeline
             .measure(RequestKind::Call, method, entry.as_deref())
             .end(Err(unanswered.error().into()));
-        let early_refusals = negotiated.extensions.early_refusals;
-        if !early_refusals && matches!(unanswered, Unanswered::Shed(Limit::PeerLargeRequests)) {
-            // The refusal would cost the link that the other requests need.
-            sleep_until(deadline).await;
-            return None;
-        }
-        let refusal = encode(self.callee, unanswered, permit)?;
-        until(Some(deadline), pin!(Source::Large(large).discard(early_refusals))).await??;
-        Some(Err((refusal, Some(deadline))))
+        Some(Err((encode(unanswered, permit)?, Some(deadline))))
     }
 
     /// Takes a request through its method's limit to its handler.
@@ -322,7 +306,7 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
             Ok((response, outcome)) => (Some(response), outcome),
             Err(unanswered) => {
                 let failure = Failure::from(unanswered.error());
-                (encode(callee, unanswered, &permit), Err(failure))
+                (encode(unanswered, &permit), Err(failure))
             }
         };
         measured.end(outcome);
@@ -380,7 +364,13 @@ impl Admitted {
         request.memory = None;
         let response = response?;
         let outcome = outcome(&response);
-        let message = response.into_message(negotiated.extensions.packed);
+        let message = match response {
+            Response::Raw(message) | Response::Typed(message) => message,
+            Response::Continued(message, rest) => {
+                Box::pin(rest.push(negotiated)).await?;
+                message
+            }
+        };
         if message.len() <= SMALL_MESSAGE {
             if clearance.memory.is_some() {
                 throttle.lower_guess();
@@ -413,16 +403,16 @@ impl Interim {
 
 /// The response to a call that is turned away before its handler is looked up.
 pub(super) fn reject(callee: &impl Callee, error: CallError) -> Held {
-    Held::small(refusal_of(callee, &callee.pipeline().reject(error).into()), None)
+    Held::small(refusal_of(&callee.pipeline().reject(error).into()), None)
 }
 
 /// `None` if the caller waits for no response any more.
-fn encode(callee: &impl Callee, unanswered: Unanswered, permit: &Permit) -> Option<Held> {
+fn encode(unanswered: Unanswered, permit: &Permit) -> Option<Held> {
     let is_late = matches!(unanswered.error(), CallError::DeadlinePassed | CallError::Expired);
-    (!is_late).then(|| Held::small(refusal_of(callee, &unanswered), Some(permit)))
+    (!is_late).then(|| Held::small(refusal_of(&unanswered), Some(permit)))
 }
 
-fn refusal_of(callee: &impl Callee, unanswered: &Unanswered) -> Message {
+fn refusal_of(unanswered: &Unanswered) -> Message {
     let limit = match unanswered {
         Unanswered::Shed(limit) => *limit,
         Unanswered::Error(CallError::TooMany) => Limit::TotalMemory,
@@ -431,5 +421,5 @@ fn refusal_of(callee: &impl Callee, unanswered: &Unanswered) -> Message {
             return refuse(refusal, text);
         }
     };
-    refuse(Refusal::Overloaded, limit.code(callee.negotiated().extensions.codes()))
+    refuse(Refusal::Overloaded, limit.code())
 }

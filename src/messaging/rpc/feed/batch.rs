@@ -4,8 +4,7 @@ use bytes::BytesMut;
 use serde::Serialize;
 
 use crate::messaging::rpc::typed_stream::writer::{FrameWriter, Vacancy};
-use crate::payload::cbor::{self, Arrays};
-use crate::wire::control::Codes;
+use crate::payload::cbor;
 use crate::wire::items::{Abort, HEADER, Header, Kind, READ_BUFFER};
 
 /// So many bytes fit one system call. A few more would need a second one.
@@ -46,18 +45,13 @@ impl<'a> Batch<'a> {
     }
 
     /// If `value` cannot be encoded, pushes [`Kind::Failed`] instead and returns `None`.
-    pub(crate) fn push_value(
-        &mut self,
-        kind: Kind,
-        value: &impl Serialize,
-        arrays: Arrays,
-    ) -> Option<Header> {
+    pub(crate) fn push_value(&mut self, kind: Kind, value: &impl Serialize) -> Option<Header> {
         self.begin();
-        match cbor::encode_with(arrays, value, &mut self.buf) {
+        match cbor::encode_counting(value, &mut self.buf) {
             Ok(_) => Some(self.end(kind)),
             Err(error) => {
                 let abort = Abort::Failed(format!("cannot encode the response: {error}"));
-                let (kind, text) = abort.encode(Codes::Numbers);
+                let (kind, text) = abort.encode();
                 self.begin();
                 self.buf.extend_from_slice(text.as_bytes());
                 self.end(kind);
@@ -79,7 +73,7 @@ impl<'a> Batch<'a> {
 
     #[inline]
     fn end(&mut self, kind: Kind) -> Header {
-        let header = Header { kind, id: 0, len: self.buf.len() - self.len - HEADER };
+        let header = Header { kind, len: self.buf.len() - self.len - HEADER };
         self.buf[self.len..][..HEADER].copy_from_slice(&header.encode());
         self.len = self.buf.len();
         header

@@ -10,7 +10,6 @@ use futures_core::Stream;
 use futures_util::StreamExt;
 use futures_util::future::Either;
 use serde::Serialize;
-use tokio::sync::watch;
 use tokio::task::{coop, yield_now};
 use tokio::time::{Instant, timeout_at};
 
@@ -20,7 +19,6 @@ use super::source::{LastItems, Source};
 use crate::error::CallError;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::node_state::{Load, NodeState, OpenSubscription, SMALL_BATCH_BYTES};
-use crate::payload::cbor::Arrays;
 use crate::peer::pipeline::intercept::Failure;
 use crate::util::tasks::{BoxFuture, TURN, after_ready_tasks};
 use crate::wire::frame::PIECE;
@@ -43,11 +41,8 @@ pub(crate) struct Out {
     pub(crate) writer: FrameWriter,
     /// The cost of all items so far.
     used: u64,
-    /// The cost up to which the subscriber takes items, if it counts them. Others rely on their stream's flow control.
-    credit: Option<watch::Receiver<u64>>,
-    /// `None` if the subscriber cannot say which feed it reads.
+    /// `None` for the rest of a gRPC response, whose client does not say which stream it reads.
     pub(super) demand: Option<Demand>,
-    arrays: Arrays,
     /// The length of the last batch. The next one is likely to be the same.
     batch_len: usize,
     /// Whether the last batch has ended because the stream was pending.
@@ -94,18 +89,12 @@ pub(crate) fn is_interrupted(ended: &Result<Result<(), Failure>, CallError>) -> 
 
 impl Out {
     /// Boxed, because each future that takes a value holds it twice.
-    pub(crate) fn new(
-        writer: FrameWriter,
-        arrays: Arrays,
-        credit: Option<watch::Receiver<u64>>,
-    ) -> Box<Self> {
+    pub(crate) fn new(writer: FrameWriter) -> Box<Self> {
         Box::new(Self {
             node: Arc::clone(writer.node.public()),
             writer,
             used: 0,
-            credit,
             demand: None,
-            arrays,
             batch_len: 0,
             is_pending: false,
             was_idle: true,
@@ -140,7 +129,7 @@ impl Out {
                 Err(error) => {
                     self.outcome = Err(Failure::APPLICATION);
                     if let Some(mut batch) = Batch::new(&self.writer, 0).await {
-                        self.node.as_origin(|| batch.push_value(Kind::Error, &error, self.arrays));
+                        self.node.as_origin(|| batch.push_value(Kind::Error, &error));
                     }
                 }
             }
@@ -197,13 +186,7 @@ impl Out {
                 return Err(Interrupted);
             }
             waits.computing_time = items.computing_time();
-            if self.credit.is_some() {
-                // Only its credit shows a slow subscriber. The stream that it shares is merely busy.
-                waits.limit(self.credited()).await?;
-                self.flow_permits().await;
-            } else {
-                waits.limit(self.flow_permits()).await?;
-            }
+            waits.limit(self.flow_permits()).await?;
             self.take_turn().await;
             waits.limit(self.memory_permits()).await?;
             let next = loop {
@@ -226,7 +209,6 @@ impl Out {
     /// Waits until flow control permits another item. A pending stream may be making one, and may hold the application's locks
     /// until it is polled again. So that item is permitted in any case.
     async fn flow_permits(&mut self) {
-        self.credited().await;
         if !self.is_pending && !self.writer.may_join(self.batch_len) {
             drop(self.writer.vacancy().await);
         }
@@ -246,15 +228,6 @@ impl Out {
             !self.is_pending && (self.used == 0 || self.batch_len > SMALL_BATCH_BYTES);
         if let Some(demand) = &mut self.demand {
             demand.permit_item(&self.writer, may_be_large).await;
-        }
-    }
-
-    async fn credited(&mut self) {
-        if let Some(credit) = &mut self.credit
-            && credit.wait_for(|credit| *credit > self.used).await.is_err()
-        {
-            // The subscription is cancelled, and its task is being aborted.
-            pending().await
         }
     }
 
@@ -311,12 +284,11 @@ impl Out {
         self.is_pending = false;
         let begun = Instant::now();
         let mut resumed = begun;
-        let limit = self.credit.as_ref().map_or(limit, |credit| limit.min(*credit.borrow()));
         for count in 1.. {
             let header = match next.map(&split) {
-                Some(Ok(item)) => batch.push_value(Kind::Item, &item, self.arrays),
+                Some(Ok(item)) => batch.push_value(Kind::Item, &item),
                 Some(Err(error)) => {
-                    self.node.as_origin(|| batch.push_value(Kind::Error, &error, self.arrays));
+                    self.node.as_origin(|| batch.push_value(Kind::Error, &error));
                     self.outcome = Err(Failure::APPLICATION);
                     return false;
                 }

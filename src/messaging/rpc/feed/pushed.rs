@@ -10,17 +10,17 @@ use std::sync::Arc;
 
 use dashmap::DashMap;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::outlet::{Handling, Out};
 use super::server::send_items;
-use crate::error::CallError;
+use crate::backend::BackendLink;
+use crate::error::{CallError, StreamError};
 use crate::messaging::rpc::stream::ByteStream;
 use crate::messaging::rpc::typed_stream::frames::{self, FrameReader};
-use crate::payload::context::CallContext;
 use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::{Peer, PeerCore};
-use crate::util::tasks::after;
-use crate::wire::bidi::Tier;
 
 /// The name of the byte stream is this, and the token in decimal digits.
 const PREFIX: &str = "cluster-quic/rest/";
@@ -29,35 +29,39 @@ pub(crate) fn token_of(stream: &str) -> Option<u64> {
     stream.strip_prefix(PREFIX)?.parse().ok()
 }
 
-/// Opens the byte stream for the response of `token`. `None` if the caller is too old for that.
-pub(crate) async fn open(caller: &Peer, token: u64) -> Result<Option<ByteStream>, CallError> {
-    if !caller.0.status().link.as_ref().is_some_and(|link| link.extensions().own_streams) {
-        return Ok(None);
-    }
-    let name = format!("{PREFIX}{token}");
-    let opening =
-        caller.open_with(&name, CallContext::new(), Tier::Reserved, after(DEFAULT_TIMEOUT));
-    // The handler has run, so the error must not say otherwise.
-    let failed = |error| CallError::Failed(format!("cannot send the response's stream: {error}"));
-    opening.await.map(Some).map_err(failed)
+/// The server's side of a response's further parts.
+pub(crate) struct Rest {
+    pub(crate) token: u64,
+    pub(crate) send: Box<dyn FnOnce(Box<Out>) -> Handling + Send>,
 }
 
-/// Lets `rest` send its items in a task, until the caller drops the stream.
-pub(crate) fn start(stream: ByteStream, rest: impl FnOnce(Box<Out>) -> Handling + Send + 'static) {
-    let caller = Arc::clone(&stream.peer().0);
-    let drained = caller.node.public().subscriptions.hold();
-    let codes = stream.extensions.codes();
-    let stopped = Arc::clone(&stream.reader.monitor).sending_ended();
-    let (_, writer) = frames::split(stream);
-    caller.node.application.clone().spawn(async move {
-        tokio::select! {
-            biased;
-            () = caller.inbound.over() => {}
-            () = send_items(writer, codes, rest) => {}
-            () = stopped => {}
-        }
-        drop(drained);
-    });
+impl Rest {
+    /// Opens the byte stream on the connection of the call. A task then sends the parts, until the caller drops the stream.
+    pub(crate) async fn push<L: BackendLink>(
+        self: Box<Self>,
+        negotiated: &NegotiatedLink<L>,
+    ) -> Result<(), CallError> {
+        let name = format!("{PREFIX}{}", self.token);
+        let opened = timeout(DEFAULT_TIMEOUT, ByteStream::open_for_call(negotiated, &name)).await;
+        // The handler has run, so the error must not say otherwise.
+        let failed =
+            |error| CallError::Failed(format!("cannot send the response's stream: {error}"));
+        let stream = opened.unwrap_or(Err(StreamError::TooMany)).map_err(failed)?;
+        let caller = Arc::clone(&negotiated.peer);
+        let drained = caller.node.public().subscriptions.hold();
+        let stopped = Arc::clone(&stream.reader.monitor).sending_ended();
+        let (_, writer) = frames::split(stream);
+        caller.node.application.clone().spawn(async move {
+            tokio::select! {
+                biased;
+                () = caller.inbound.over() => {}
+                () = send_items(writer, self.send) => {}
+                () = stopped => {}
+            }
+            drop(drained);
+        });
+        Ok(())
+    }
 }
 
 /// Reads a stream that the server has pushed.

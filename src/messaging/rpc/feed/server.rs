@@ -13,21 +13,18 @@ use crate::error::CallError;
 use crate::messaging::rpc::stream::handler::Unaccepted;
 use crate::messaging::rpc::typed_stream::frames;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
-use crate::payload::cbor::Arrays;
 use crate::peer::Peer;
 use crate::peer::pipeline::Pipeline;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::table::{Entry, RequestKind, Table};
 use crate::util::sync::Mutex;
 use crate::wire::codec::Fields;
-use crate::wire::control::Codes;
 use crate::wire::items::{Frame, Kind};
 
 /// How long the last items of an interrupted subscription wait for a subscriber that has no room for them.
 const LAST_ITEMS_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) struct FeedHandler {
-    pub(crate) is_finite: bool,
     pub(crate) handle: Box<dyn Fn(Peer, Bytes, Box<Out>) -> Handling + Send + Sync>,
 }
 
@@ -37,15 +34,12 @@ pub(crate) async fn serve(
     feeds: &Table<FeedHandler>,
 ) {
     let from = stream.from.clone().for_handler();
-    let extensions = stream.raw.extensions;
     let cancelled = Arc::clone(&stream.raw.monitor).receiving_ended();
     let (mut reader, writer) = frames::split(stream.accept());
     let Some((name, request)) = poll_fn(|cx| reader.poll(cx).map(parse)).await else { return };
     let reader = Arc::new(Mutex::new(reader));
     let handle = |mut out: Box<Out>| {
-        out.demand = extensions
-            .demand
-            .then(|| Demand::new(Arc::clone(&reader), Arc::clone(&from.0.memory.feeds)));
+        out.demand = Some(Demand::new(Arc::clone(&reader), Arc::clone(&from.0.memory.feeds)));
         let run = |entry: Arc<Entry<FeedHandler>>, from| (entry.handler.handle)(from, request, out);
         let subject = (RequestKind::Feed, &*name);
         Box::pin(pipeline.serve(subject, from, || feeds.get(&name), run, |ended| *ended))
@@ -53,7 +47,7 @@ pub(crate) async fn serve(
     tokio::select! {
         biased;
         () = cancelled => {}
-        () = send_items(writer, extensions.codes(), handle) => {}
+        () = send_items(writer, handle) => {}
     }
 }
 
@@ -66,21 +60,18 @@ fn parse(first: Result<Option<Frame>, CallError>) -> Option<(String, Bytes)> {
 }
 
 /// Lets `handle` send the items, ends the stream, and waits until the subscriber's node has all of it.
-pub(super) async fn send_items<F>(
-    writer: FrameWriter,
-    codes: Codes,
-    handle: impl FnOnce(Box<Out>) -> F,
-) where
+pub(super) async fn send_items<F>(writer: FrameWriter, handle: impl FnOnce(Box<Out>) -> F)
+where
     F: Future<Output = Result<Result<(), Failure>, CallError>>,
 {
-    let ended = handle(Out::new(writer.clone(), Arrays::Packed, None)).await;
+    let ended = handle(Out::new(writer.clone())).await;
     // Boxed, to keep the future of an idle subscription small.
-    Box::pin(finish(&writer, codes, ended)).await;
+    Box::pin(finish(&writer, ended)).await;
 }
 
-async fn finish(writer: &FrameWriter, codes: Codes, ended: Result<Result<(), Failure>, CallError>) {
+async fn finish(writer: &FrameWriter, ended: Result<Result<(), Failure>, CallError>) {
     let is_interrupted = is_interrupted(&ended);
-    let last = ended.err().map(|error| error.into_abort().to_frame(codes));
+    let last = ended.err().map(|error| error.into_abort().to_frame());
     let hurry = async {
         writer.node.shutting_down().await;
         writer.lift_window();

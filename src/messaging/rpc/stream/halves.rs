@@ -151,12 +151,6 @@ impl StreamWriter {
         }
     }
 
-    /// For a direction that no backend carries.
-    pub(crate) fn of(half: impl SendHalf) -> Self {
-        let direction = Direction::Open { half: Box::new(half) as _, _in_use: None };
-        Self { direction, verdict: None, finished: false }
-    }
-
     /// Fails if an earlier write has.
     pub(crate) fn check(&self) -> io::Result<()> {
         match &self.direction {

@@ -59,8 +59,7 @@ impl Unaccepted {
     }
 
     pub(super) fn refuse_for_memory(self: Box<Self>) {
-        let code = if self.raw.extensions.credit { NO_MEMORY } else { TOO_MANY };
-        self.reset(code);
+        self.reset(NO_MEMORY);
     }
 
     fn reset(mut self: Box<Self>, code: u64) {

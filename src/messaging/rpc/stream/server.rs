@@ -77,7 +77,7 @@ impl<L: BackendLink> Arrived<L> {
         let fields = receive(&mut arriving, (len <= MAX_OPENING).then_some(len)?).await.ok()?;
         let (name, extensions) = read_opening(&fields)?;
         let NegotiatedLink { peer, link, .. } = negotiated;
-        let raw = RawStream::new(link, (out, arriving), negotiated.extensions);
+        let raw = RawStream::new(link, (out, arriving));
         let monitor = Arc::clone(&raw.monitor);
         let owner = Owner::new(&raw, negotiated.users.subscribe());
         let (reader, reader_dropped) = oneshot::channel();
@@ -100,7 +100,6 @@ impl<L: BackendLink> Arrived<L> {
             name: name.into(),
             tier,
             opener_retries: false,
-            own_streams: negotiated.extensions.own_streams,
         };
         let charge = peer.memory.admit_stream(bytes);
         Some(Self { stream, incoming, owner, link: link.clone().into(), dropped, charge })
@@ -109,7 +108,7 @@ impl<L: BackendLink> Arrived<L> {
     /// For an upload or a duplex stream, whose opener tries again if memory is short. It runs or is refused at once in that
     /// case, because a wait for a handler would use up its deadline.
     pub(crate) fn with_retries(mut self) -> Self {
-        self.incoming.opener_retries = self.incoming.own_streams;
+        self.incoming.opener_retries = true;
         self
     }
 
@@ -129,8 +128,7 @@ impl<L: BackendLink> Arrived<L> {
         handle: impl FnOnce(Box<Unaccepted>) -> F + Send + 'static,
     ) {
         let Self { stream, incoming, owner, link, dropped, mut charge } = self;
-        // A peer without verdicts would not notice a refusal.
-        if charge.is_none() && link.has_flow_stream() {
+        if charge.is_none() {
             return stream.refuse_for_memory();
         }
         let unfinished = incoming.limits().unfinished.subscribe();
@@ -176,8 +174,6 @@ struct Incoming {
     name: String,
     tier: Tier,
     opener_retries: bool,
-    /// Whether the connection has that extension.
-    own_streams: bool,
 }
 
 impl Incoming {
@@ -189,9 +185,9 @@ impl Incoming {
     /// them wait for a handler, which slows their senders down.
     fn update_limit(&self) -> u32 {
         let config = &self.peer.node.config;
-        let limit = match self.own_streams && !self.peer.memory.has_many_streams() {
-            true => config.max_streams,
-            false => config.legacy_max_streams,
+        let limit = match self.peer.memory.has_many_streams() {
+            true => config.reduced_max_streams,
+            false => config.max_streams,
         };
         self.limits().fit(limit);
         limit
@@ -221,23 +217,12 @@ impl Incoming {
         );
         let stalled = standstill(DEFAULT_TIMEOUT, || limits.accepted.granted());
         let cancelled = async { Arc::clone(&self.monitor).ends().await.receiving };
-        // A peer without verdicts takes the stream for delivered, and would not notice a refusal.
-        let notices = link.has_flow_stream();
         tokio::select! {
             biased;
             permit = limits.accepted.acquire(tier) => Some(permit),
-            () = stalled, if notices => None,
+            () = stalled => None,
             Err(_) = cancelled => None,
-            _ = link.closed() => {
-                if notices {
-                    return None;
-                }
-                let Some(_waiting) = limits.detached.try_acquire(Tier::OUTERMOST) else {
-                    self.report("stream dropped: too many are waiting for a handler");
-                    return None;
-                };
-                Some(limits.accepted.acquire(tier).await)
-            }
+            _ = link.closed() => None,
         }
     }
 

@@ -18,13 +18,12 @@ use crate::node_state::NodeState;
 use crate::node_state::memory::{Charge, Class, PeerMemory};
 use crate::util::sync::Mutex;
 use crate::util::tasks::BoxFuture;
-use crate::wire::MAX_FRAME;
 use crate::wire::frame::CHUNK;
 use crate::wire::items::{Frame, Kind, Run};
 
 pub(crate) struct FrameReader {
     pub(crate) run: Run,
-    source: Box<dyn Source>,
+    parser: Box<Parser>,
     /// Set for a subscription, whose last frame says how it has ended.
     subscriber: Option<Arc<NodeState>>,
     /// Dropped with the reader.
@@ -33,23 +32,6 @@ pub(crate) struct FrameReader {
     pub(crate) pauses: Option<Arc<Semaphore>>,
     /// Those of a handler's stream, for a shutdown that waits while it is read.
     pub(crate) reads: Option<Arc<AtomicU64>>,
-}
-
-/// Where the frames of one stream come from.
-pub(crate) trait Source: Send + Sync {
-    /// `None` if the peer has finished.
-    fn poll_run(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Run>, CallError>>;
-
-    /// See [`StreamReader::limit`](crate::StreamReader::limit).
-    fn limit(&self) -> Limit {
-        Limit::PeerStreams
-    }
-
-    /// See [`FrameReader::zero_copy`].
-    fn avoid_copies(&mut self) {}
-
-    /// Makes it receive the next frame even if the application stops polling.
-    fn commit_to_next(&mut self) {}
 }
 
 /// Parses a byte stream.
@@ -83,7 +65,7 @@ impl Intake {
             let lease = |len| self.lease(len);
             let run = match self.is_zero_copy.load(Relaxed) {
                 true => zero_copy::read(&mut reader, &self.memory.account, lease).await,
-                false => Run::read_reserving(&mut reader, MAX_FRAME, lease).await,
+                false => Run::read(&mut reader, lease).await,
             };
             let len = run.iter().flatten().map(Run::len).sum::<usize>();
             self.unread.lock().set((len + reader.capacity()) as u64);
@@ -132,7 +114,8 @@ pub(crate) fn split(stream: ByteStream) -> (FrameReader, FrameWriter) {
     (FrameReader::new(Parser { reader, reading: None, intake }), writer)
 }
 
-impl Source for Parser {
+impl Parser {
+    /// `None` if the peer has finished.
     fn poll_run(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Run>, CallError>> {
         let begin = || Mutex::new(Arc::clone(&self.intake).read(self.reader.take()));
         let reading = self.reading.get_or_insert_with(begin).get_mut();
@@ -152,26 +135,13 @@ impl Source for Parser {
         self.reading = None;
         Poll::Ready(run.map_err(call_error))
     }
-
-    fn limit(&self) -> Limit {
-        self.reader.as_ref().map_or(Limit::PeerStreams, |buffered| buffered.reader.limit())
-    }
-
-    fn avoid_copies(&mut self) {
-        self.intake.is_zero_copy.store(true, Relaxed);
-    }
-
-    fn commit_to_next(&mut self) {
-        self.intake.is_leasing.store(true, Relaxed);
-    }
 }
 
 impl FrameReader {
-    pub(crate) fn new(source: impl Source + 'static) -> Self {
-        let source = Box::new(source);
+    fn new(parser: Parser) -> Self {
         Self {
             run: Run::default(),
-            source,
+            parser: Box::new(parser),
             subscriber: None,
             open: None,
             pauses: None,
@@ -180,8 +150,8 @@ impl FrameReader {
     }
 
     /// From now on, an item may have [more](Frame::more) than one slice.
-    pub(crate) fn zero_copy(mut self) -> Self {
-        self.source.avoid_copies();
+    pub(crate) fn zero_copy(self) -> Self {
+        self.parser.intake.is_zero_copy.store(true, Relaxed);
         self
     }
 
@@ -193,7 +163,7 @@ impl FrameReader {
 
     /// The limit that was reached, if it has failed with [`CallError::TooMany`].
     pub(crate) fn limit(&self) -> Limit {
-        self.source.limit()
+        self.parser.reader.as_ref().map_or(Limit::PeerStreams, |buffered| buffered.reader.limit())
     }
 
     /// This is the counter's only writer.
@@ -208,7 +178,7 @@ impl FrameReader {
         let next = loop {
             let next = match self.run.next() {
                 Some(frame) => Ok(Some(frame)),
-                None => ready!(self.source.poll_run(cx)).map(|run| {
+                None => ready!(self.parser.poll_run(cx)).map(|run| {
                     self.run = run.unwrap_or_default();
                     self.run.next()
                 }),
@@ -218,7 +188,8 @@ impl FrameReader {
                 break next;
             };
             pauses.add_permits(1);
-            self.source.commit_to_next();
+            // The next frame is received even if the application stops polling.
+            self.parser.intake.is_leasing.store(true, Relaxed);
         };
         Poll::Ready(match (next, &self.subscriber) {
             (Ok(Some(Frame { kind: Kind::End, .. })), Some(_)) => Ok(None),

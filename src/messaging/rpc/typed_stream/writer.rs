@@ -35,7 +35,7 @@ pub(crate) struct FrameWriter {
     /// `None` once it has ended. Locked until a frame is written whole.
     writer: Arc<tokio::sync::Mutex<Option<StreamWriter>>>,
     background: Arc<Mutex<Background>>,
-    /// `None` unless it has a byte stream of its own.
+    /// `None` for a subscriber's application, which sends nothing.
     pub(crate) monitor: Option<Arc<dyn StreamMonitor>>,
     pub(crate) node: Arc<NodeState>,
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use serde_bytes::ByteBuf;
 
 use super::encoded;
-use crate::payload::cbor::Arrays::Packed;
 use crate::payload::cbor::decode;
 use crate::util::tasks::LONG_WORK;
 
@@ -24,13 +23,13 @@ fn is_taken_over(work: impl FnOnce() + Send + 'static) -> bool {
 
 #[test]
 fn another_worker_takes_over_during_a_large_encoding() {
-    assert!(is_taken_over(|| drop(encoded(Packed, &vec![7_u8; LONG_WORK]))));
-    assert!(is_taken_over(|| drop(encoded(Packed, &vec!["seven"; LONG_WORK]))));
-    assert!(is_taken_over(|| drop(encoded(Packed, &ByteBuf::from(vec![7; LONG_WORK])))));
+    assert!(is_taken_over(|| drop(encoded(&vec![7_u8; LONG_WORK]))));
+    assert!(is_taken_over(|| drop(encoded(&vec!["seven"; LONG_WORK]))));
+    assert!(is_taken_over(|| drop(encoded(&ByteBuf::from(vec![7; LONG_WORK])))));
 }
 
 #[test]
 fn another_worker_takes_over_during_a_large_decoding() {
-    let payload = encoded(Packed, &vec![7_u8; LONG_WORK]);
+    let payload = encoded(&vec![7_u8; LONG_WORK]);
     assert!(is_taken_over(move || drop(decode::<Vec<u8>>(&payload).unwrap())));
 }
