@@ -229,7 +229,7 @@ pub mod options {
     pub use crate::wire::lane::MAX_TELL_LANES;
 }
 
-/// The raw API, whose messages are plain bytes or bincode. Prefer the typed declarations, such as [`Method`] and [`Topic`],
+/// The raw API, whose messages are plain bytes or `serde` values without a declaration. Prefer the typed declarations, such as [`Method`] and [`Topic`],
 /// unless you bring your own encoding.
 ///
 /// The methods of [`Peer`] send raw messages, and [`on_tell`](ClusterTransport::on_tell),

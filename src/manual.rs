@@ -25,7 +25,6 @@ pub mod tutorial {}
 
 /// How to use each kind of message, and its limits.
 ///
-/// [bincode]: crate::Peer::call
 /// [certificate]: crate::Identity
 /// [flush]: crate::Peer::flush
 /// [group retries]: crate::group::Group::any

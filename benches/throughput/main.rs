@@ -12,7 +12,7 @@
 //! | group | case | what |
 //! |---|---|---|
 //! | `idle` | `idle-1000` | memory and CPU time of idle associations; see `idle.rs` |
-//! | `calls` | `typed`, `bincode` | a `Method` beside `Peer::call`; see `typed.rs` |
+//! | `calls` | `typed`, `raw` | a `Method` beside `Peer::call`; see `typed.rs` |
 //! | `rates` | `quic` | this crate's `ClusterTransport`, one target path, hence one tell lane |
 //! | | `quic-8-targets` | the same with eight target paths, spread over the default lanes |
 //! | | `quic-async` | as `quic`, with an `async fn` for a handler |
@@ -62,7 +62,7 @@ usage: cargo bench --bench throughput -- [OPTION]... [WORD]...
 
 The words that select cases:
   idle   memory and CPU time of 1000 idle associations (200 if quick)
-  calls  typed calls beside bincode calls
+  calls  typed calls beside raw calls
   rates  one sender, one peer: quic tcp quinn in-process, 64B 1KiB 64KiB 1MiB
   lanes  tell_lanes from 1 to 16: 64B 1KiB 64KiB, delays";
 

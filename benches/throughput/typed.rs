@@ -1,4 +1,4 @@
-//! 64 callers of a `Method` with a small struct, beside the same through `Peer::call` and bincode.
+//! 64 callers of a `Method` with a small struct, beside the same through `Peer::call`.
 
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ impl Caller {
 }
 
 pub(crate) fn measure(runner: &Runner<'_>, report: &mut Report) -> Result<()> {
-    if !runner.options.selects("calls/typed-bincode") {
+    if !runner.options.selects("calls/typed-raw") {
         return Ok(());
     }
     let _inside = runner.runtime.enter();
@@ -60,10 +60,10 @@ pub(crate) fn measure(runner: &Runner<'_>, report: &mut Report) -> Result<()> {
     })?;
     // The first round warms up.
     let (typed, plain) = (&rounds[0][1..], &rounds[1][1..]);
-    let mut table = Table::new(["case", "calls/s", "÷ bincode"]);
-    for (case, rates) in [("call/bincode", plain), ("call/typed", typed)] {
+    let mut table = Table::new(["case", "calls/s", "÷ raw"]);
+    for (case, rates) in [("call/raw", plain), ("call/typed", typed)] {
         let (rate, ratio) = (median(rates.into()), median_ratio(rates, plain, |rate| *rate));
-        report.figure(Figure::new(case, "rate", "calls/s", rate).against("call/bincode", ratio));
+        report.figure(Figure::new(case, "rate", "calls/s", rate).against("call/raw", ratio));
         table.push([case.into(), number(rate), number(ratio)]);
     }
     report.table("calls: 64 callers", "", table);

@@ -1,5 +1,6 @@
 //! Sets the inbox for raw gossip. That happens in this layer because atomr's adapter filters what a daemon receives.
 
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::HandlerExists;
@@ -11,6 +12,9 @@ impl ClusterTransport {
     ///
     /// Prefer a [`GossipTopic`](crate::GossipTopic). A node has only one inbox for raw gossip, and a membership adapter needs
     /// that inbox for itself.
+    ///
+    /// The node encodes each message again, to check that it has read what was sent. It reports one that differs as
+    /// [`FrameRefused`](crate::Event::FrameRefused). That happens if `G` has `#[serde(skip)]` on an earlier variant.
     ///
     /// `inbox` is the sender of a tokio channel. If you need to know who sent each message, make the inbox with
     /// [`gossip_inbox`](crate::gossip_inbox) instead. The channel closes when the node has ended.
@@ -32,7 +36,7 @@ impl ClusterTransport {
     ///
     /// # Errors
     /// [`HandlerExists`]: gossip already has an inbox.
-    pub fn on_gossip<G: DeserializeOwned + Send + 'static>(
+    pub fn on_gossip<G: Serialize + DeserializeOwned + Send + 'static>(
         &self,
         inbox: impl Into<GossipInbox<G>>,
     ) -> Result<(), HandlerExists> {
@@ -49,7 +53,7 @@ impl ClusterTransport {
     ///
     /// # Errors
     /// [`HandlerExists`]: the node already has a gossip inbox or a default tell handler.
-    pub fn start<G: DeserializeOwned + Send + 'static>(
+    pub fn start<G: Serialize + DeserializeOwned + Send + 'static>(
         &self,
         inbox: impl Into<GossipInbox<G>>,
         sink: impl Into<TellSink>,

@@ -5,6 +5,7 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
@@ -216,11 +217,11 @@ pub(crate) trait GossipReceiver: Any + Send + Sync {
 pub(crate) type Handover<'a> =
     std::pin::Pin<Box<dyn Future<Output = Result<(), FrameError>> + Send + 'a>>;
 
-impl<G: DeserializeOwned + Send + 'static> GossipReceiver for GossipInbox<G> {
+impl<G: Serialize + DeserializeOwned + Send + 'static> GossipReceiver for GossipInbox<G> {
     fn receive<'a>(&'a self, from: &'a Address, frame: &'a [u8]) -> Handover<'a> {
         Box::pin(async move {
             // Decoding runs the user's code on a worker thread. A panic in it must not end the lane.
-            let message = catch_unwind(AssertUnwindSafe(|| frame::decode_gossip(frame)))
+            let message = catch_unwind(AssertUnwindSafe(|| frame::decode_checked_gossip(frame)))
                 .unwrap_or_else(|_| Err(FrameError::Decode("the decoder panicked".into())))?;
             self.put(from, message).await;
             Ok(())

@@ -10,12 +10,14 @@ mod ser;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::fmt;
 
 use bytes::{Bytes, BytesMut};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
+use self::ser::Style;
 use crate::payload::shared_bytes::lend;
 use crate::util::tasks::before_serde;
 use crate::util::text::escape_truncated;
@@ -38,6 +40,25 @@ const MAX_DEPTH: usize = 128;
 /// The capacity to begin with. Growing a buffer step by step takes longer than encoding a small struct.
 pub(crate) const SMALL: usize = 192;
 
+/// What becomes of a payload that does not fit into a message.
+#[derive(Clone, Copy)]
+pub(crate) enum Oversize {
+    Compress,
+    /// For a sender that can split its value, which takes far less time.
+    #[cfg_attr(not(feature = "openraft-0_10"), expect(dead_code))]
+    Refuse,
+}
+
+/// What the receiver knows of the type that was encoded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sender {
+    /// It is a version of the receiver's type.
+    SameType,
+    /// It only has the same name, so its fields and variants must show that it is related.
+    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
+    Namesake,
+}
+
 /// Appends the payload for `value`.
 pub(crate) fn encode<T: Serialize + ?Sized>(
     value: &T,
@@ -50,7 +71,21 @@ pub(crate) fn encode<T: Serialize + ?Sized>(
 /// The same for a call, whose message can leave out one [shared](crate::shared_bytes) field.
 pub(crate) fn encode_sharing<T: Serialize + ?Sized>(value: &T, buf: &mut BytesMut) -> Appended {
     let mut shared = None;
-    encode_parts(value, buf, Some(&mut shared)).map(|_| shared)
+    encode_parts(value, buf, Some(&mut shared), Style::USUAL).map(|_| shared)
+}
+
+/// The same for a receiver that may borrow each sequence of bytes, however short.
+#[inline]
+pub(super) fn encode_lendable<T: Serialize + ?Sized>(
+    value: &T,
+    buf: &mut BytesMut,
+    oversize: Oversize,
+) -> Result<(), FrameError> {
+    let max_bytes = match oversize {
+        Oversize::Compress => MAX_ENCODED,
+        Oversize::Refuse => MAX_PLAIN,
+    };
+    encode_parts(value, buf, None, Style { max_bytes, min_packed: 0 }).map(drop)
 }
 
 /// Whether `E` is the error of this module's serializer and deserializer, which identifies those.
@@ -64,7 +99,7 @@ pub(crate) fn encode_counting<T: Serialize + ?Sized>(
     value: &T,
     buf: &mut BytesMut,
 ) -> Result<usize, FrameError> {
-    encode_parts(value, buf, None)
+    encode_parts(value, buf, None, Style::USUAL)
 }
 
 #[inline]
@@ -72,10 +107,11 @@ fn encode_parts<T: Serialize + ?Sized>(
     value: &T,
     buf: &mut BytesMut,
     shared: Option<&mut Option<SharedPart>>,
+    style: Style,
 ) -> Result<usize, FrameError> {
     let start = buf.len();
     buf.extend_from_slice(&MAGIC);
-    let mut encoder = ser::Encoder::new(buf, shared.is_some());
+    let mut encoder = ser::Encoder::new(buf, shared.is_some(), style);
     let encoded = value.serialize(&mut encoder);
     let (copied, refused, left_out) = (encoder.copied, encoder.refused, encoder.left_out.take());
     if encoder.has_packed {
@@ -91,7 +127,7 @@ fn encode_parts<T: Serialize + ?Sized>(
         }
     }
     let len = (buf.len() - start).saturating_add(refused);
-    if len > MAX_ENCODED {
+    if len > style.max_bytes {
         return Err(FrameError::TooLarge { len, max: MAX_PLAIN });
     }
     encoded.map_err(|error| FrameError::Encode((*error.0).into()))?;
@@ -115,13 +151,30 @@ pub(crate) fn decode_counting<T: DeserializeOwned>(
     payload: &[u8],
     copied: &mut usize,
 ) -> Result<T, String> {
+    decode_inflated(&inflated(payload)?, payload.len(), Sender::SameType, copied)
+}
+
+/// The first step of decoding.
+#[inline]
+pub(super) fn inflated(payload: &[u8]) -> Result<Cow<'_, [u8]>, String> {
     before_serde(payload.len());
-    let inflated = inflate(payload).map_err(|error| format!("it cannot be inflated: {error}"))?;
+    inflate(payload).map_err(|error| format!("it cannot be inflated: {error}"))
+}
+
+/// The second step, for a payload that has arrived as `sent_bytes`.
+#[inline]
+pub(super) fn decode_inflated<'de, T: Deserialize<'de>>(
+    inflated: &'de [u8],
+    sent_bytes: usize,
+    sender: Sender,
+    copied: &mut usize,
+) -> Result<T, String> {
     let Some((&(MAGIC | PACKED_MAGIC), item)) = inflated.split_first_chunk() else {
         return Err("it is no typed payload: both nodes must use the declaration".into());
     };
-    let memory = payload.len().saturating_mul(MEMORY_PER_BYTE).clamp(MIN_MEMORY, MAX_MEMORY);
+    let memory = sent_bytes.saturating_mul(MEMORY_PER_BYTE).clamp(MIN_MEMORY, MAX_MEMORY);
     let mut decoder = de::Decoder::new(item);
+    decoder.sender = sender;
     let value = decoder.whole(memory);
     *copied = decoder.copied;
     value.map_err(|error| escape_truncated(&error.0, 500))

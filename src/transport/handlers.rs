@@ -142,8 +142,7 @@ impl ClusterTransport {
     /// Sets the handler for raw calls named `name`, which peers make with [`Peer::call`]. `handler` is an `async fn`, or a
     /// closure that returns a future. It gets the caller and the request, and returns the response.
     ///
-    /// Prefer a [`Method`](crate::Method), which checks the types, lets them change, and lets a node call itself. Raw calls are
-    /// encoded with bincode, which has [several limitations](Peer::call).
+    /// Prefer a [`Method`](crate::Method), which checks the types of both sides at compile time, and lets a node call itself.
     ///
     /// The handler runs like that of a method, so the rules of [`Method::serve`](crate::Method::serve) for concurrency, panics,
     /// blocking, nested calls and large responses apply.

@@ -1,4 +1,4 @@
-//! Encodes and decodes everything on the wire with bincode. No other file names bincode.
+//! Encodes and decodes frames, raw gossip and control messages with bincode. No other file names bincode.
 //!
 //! The configuration is bincode 2's `config::standard()` (little-endian varints, `u32` enum tags), because
 //! `atomr-cluster` uses the same.
@@ -33,7 +33,8 @@ const DECODE: Configuration<LittleEndian, Varint, Limit<DECODE_LIMIT>> =
 /// The elements of a frame's sequences and maps may also take this many bytes of memory.
 const DECODE_LIMIT: usize = 2 * MAX_FRAME;
 
-const TYPED: &str = "use `Method`, `Topic` or `GossipTopic`";
+/// Raw gossip is all that has the application's types.
+const USE_A_TOPIC: &str = "use a `GossipTopic`";
 
 /// Appends the encoding of `value` to `buf`. After an error `buf` may hold a part of it, which the caller has
 /// to cut off.
@@ -47,7 +48,7 @@ pub(crate) fn encode<T: Serialize + ?Sized>(
     encoded.map(drop).map_err(|e| match e {
         EncodeError::UnexpectedEnd => FrameError::TooLarge { len: appender.len, max: MAX_FRAME },
         EncodeError::Serde(_) => FrameError::Encode(format!(
-            "bincode needs lengths in advance, so it does not support `flatten`: {TYPED}"
+            "bincode needs lengths in advance, so it does not support `flatten`: {USE_A_TOPIC}"
         )),
         EncodeError::OtherString(text) => FrameError::Encode(text),
         other => FrameError::Encode(other.to_string()),
@@ -68,6 +69,29 @@ pub(crate) fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, Fr
     }
 }
 
+/// Fails unless `value`, which was decoded from `bytes`, has that encoding itself.
+///
+/// serde counts a skipped variant when it encodes, and not when it decodes, so each later variant is read as its successor. A field
+/// that is skipped in one direction shifts its neighbours. The sender can see neither.
+pub(crate) fn check_round_trip<T: Serialize>(value: &T, bytes: &[u8]) -> Result<(), FrameError> {
+    let mut again = BytesMut::with_capacity(bytes.len());
+    // The entries of a hash map may be in another order.
+    let histogram = |bytes: &[u8]| {
+        let mut counts = [0_u32; 256];
+        bytes.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
+        counts
+    };
+    if encode(value, &mut again).is_ok()
+        && (again == bytes || histogram(&again) == histogram(bytes))
+    {
+        return Ok(());
+    }
+    let name = std::any::type_name::<T>();
+    Err(FrameError::Decode(format!(
+        "`{name}` would be misread, as when it skips a variant or a field: {USE_A_TOPIC}"
+    )))
+}
+
 /// Puts bincode's error into words. Its own text is Rust code, such as `OtherString("...")`.
 fn undecodable(error: DecodeError) -> FrameError {
     FrameError::Decode(match error {
@@ -75,7 +99,7 @@ fn undecodable(error: DecodeError) -> FrameError {
         DecodeError::UnexpectedEnd { additional } => format!("{additional} bytes are missing"),
         DecodeError::LimitExceeded => "a length exceeds the maximum frame size".into(),
         DecodeError::Serde(_) => {
-            format!("the type needs a self-describing format, which bincode is not: {TYPED}")
+            format!("the type needs a self-describing format, which bincode is not: {USE_A_TOPIC}")
         }
         DecodeError::Utf8 { inner } => inner.to_string(),
         other => other.to_string(),

@@ -107,21 +107,6 @@ impl RemoteTell {
         }
     }
 
-    /// Like [`new`](Self::new), for a `serde` type that [bincode can carry](crate::Peer::call).
-    /// [`Received::decode`](crate::Received::decode) reads it.
-    ///
-    /// # Errors
-    /// [`FrameError`]: `message` cannot be serialized, or is too large.
-    pub fn typed(
-        target_path: impl Into<String>,
-        manifest: impl Into<String>,
-        message: &(impl Serialize + ?Sized),
-    ) -> Result<Self, FrameError> {
-        let mut payload = BytesMut::new();
-        codec::encode(message, &mut payload)?;
-        Ok(Self::new(target_path, manifest, payload))
-    }
-
     /// Adds the path of the sending actor, to which replies go.
     #[must_use]
     pub fn with_sender(self, sender_path: impl Into<String>) -> Self {
@@ -314,6 +299,16 @@ pub(crate) fn decode_gossip<G: serde::de::DeserializeOwned>(frame: &[u8]) -> Res
         (TAG_TELL, _) => Err(FrameError::WrongLane { what: "a tell" }),
         (tag, _) => Err(FrameError::UnknownVariant { tag }),
     }
+}
+
+/// The same for a type of the application, which bincode may misread.
+pub(crate) fn decode_checked_gossip<G>(frame: &[u8]) -> Result<G, FrameError>
+where
+    G: Serialize + serde::de::DeserializeOwned,
+{
+    let gossip = decode_gossip(frame)?;
+    codec::check_round_trip(&gossip, codec::split_tag(frame)?.1)?;
+    Ok(gossip)
 }
 
 /// Appends a length prefix and what `body` writes. After an error `buf` is unchanged.

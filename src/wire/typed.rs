@@ -14,7 +14,7 @@ use super::context::Values;
 use super::frame::{RemoteTellRef, TELL_BYTE, topic_message};
 use super::{FrameError, MAX_FRAME};
 
-/// Tag 55799, with which a payload begins. No bincode value of an ordinary type is mistaken for one.
+/// Tag 55799, with which a payload begins.
 pub(crate) const MAGIC: [u8; 3] = [0xd9, 0xd9, 0xf7];
 /// Tag 55798 takes its place if the payload has packed arrays.
 pub(crate) const PACKED_MAGIC: [u8; 3] = [0xd9, 0xd9, 0xf6];

@@ -74,7 +74,7 @@ async fn limit(test: impl Future<Output = ()>) {
 on_every_backend! {
     paused {
         typed::a_method_has_typed_results_and_errors_that_name_it
-        typed::bincode_and_typed_calls_of_one_name_refuse_each_other
+        typed::raw_and_typed_calls_of_one_name_refuse_each_other
         typed::a_method_s_handler_ends_with_its_deadline_and_nesting_is_limited
         typed::a_feed_ends_with_its_stream
         typed::a_vector_of_14_mb_passes

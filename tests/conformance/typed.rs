@@ -87,7 +87,7 @@ pub(crate) async fn a_method_has_typed_results_and_errors_that_name_it(net: impl
     }
 }
 
-pub(crate) async fn bincode_and_typed_calls_of_one_name_refuse_each_other(net: impl Net) {
+pub(crate) async fn raw_and_typed_calls_of_one_name_refuse_each_other(net: impl Net) {
     let [[a, b], _] = pairs(&net);
     HALVE.serve(&b, |_, n| halve(n)).unwrap();
     b.on_call("old", |_, n: u32| ready(n)).unwrap();

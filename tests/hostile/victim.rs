@@ -13,14 +13,13 @@ use kit::raw::{self, ALPN, client_config};
 pub(crate) use kit::raw::{Hello, Link, TELL, encode, framed};
 use kit::{LIMIT, event, incoming_refused};
 use quinn::{Connection, ConnectionError, Endpoint, RecvStream, SendStream};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 pub(crate) const CONTROL: u8 = 0;
 pub(crate) const GOSSIP: u8 = 1;
 
 /// The victim's gossip: of a kind that a frame can do harm with.
-#[derive(Deserialize)]
-#[allow(dead_code)]
+#[derive(Serialize, Deserialize)]
 enum Talk {
     Text(String),
     Nested(Vec<Talk>),

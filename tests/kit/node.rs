@@ -9,6 +9,7 @@ use cluster_quic::{
     Address, AssociationError, ClusterTransport, ConfigBuilder, Event, Events, Gossip, Identity,
     InProcessNetwork, Peer, PeerStats, RecordingSink, gossip_inbox,
 };
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -31,7 +32,7 @@ impl<G, const INBOX: usize> Deref for Node<G, INBOX> {
     }
 }
 
-impl<G: DeserializeOwned + Send + 'static, const INBOX: usize> Node<G, INBOX> {
+impl<G: Serialize + DeserializeOwned + Send + 'static, const INBOX: usize> Node<G, INBOX> {
     pub fn start(transport: ClusterTransport) -> Self {
         let (inbox, gossip) = gossip_inbox(INBOX);
         let (sink, events) = (RecordingSink::new(), transport.events());

@@ -78,28 +78,6 @@ async fn a_runtime_that_stood_still() {
     node.shutdown(Duration::from_secs(1)).await;
 }
 
-#[test]
-fn a_field_that_bincode_skips_is_logged_once_and_other_limits_point_to_the_typed_layer() {
-    #[derive(serde::Serialize)]
-    struct Layout {
-        #[serde(skip_serializing_if = "Option::is_none")]
-        replicas: Option<u8>,
-    }
-    #[derive(serde::Serialize)]
-    struct Flat {
-        #[serde(flatten)]
-        layout: Layout,
-    }
-    let (log, _guard) = kit::Log::begin(tracing::Level::WARN);
-    let typed = [Some(Layout { replicas: None }), Some(Layout { replicas: None })];
-    cluster_quic::RemoteTell::typed("/a", "", &typed).unwrap();
-    assert_eq!(log.text().matches("replicas").count(), 1, "{}", log.text());
-    let error =
-        cluster_quic::RemoteTell::typed("/a", "", &Flat { layout: Layout { replicas: Some(1) } })
-            .unwrap_err();
-    assert!(error.to_string().contains("use `Method`"), "{error}");
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_search_for_seeds_that_is_no_longer_polled_does_not_delay_the_shutdown() {
     let [node] = crate::node::in_process(|config| config);

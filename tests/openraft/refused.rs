@@ -89,7 +89,7 @@ async fn a_follower_that_refuses_what_the_others_have_still_hears_its_leader() {
 async fn an_oversized_entry_fails_and_later_writes_succeed() {
     let world = Uplinks::new();
     let nodes = three(&world).await;
-    let oversized = Write { key: "oversized".into(), value: "x".repeat(17 << 20) };
+    let oversized = Write { key: "oversized".into(), value: "x".repeat(128 << 20) };
     let written = timeout(Duration::from_secs(30), nodes[0].raft.client_write(oversized)).await;
     written.expect("another leader drops the entry").unwrap_err();
     nodes[leader(&nodes).await].write("color", "blue").await;

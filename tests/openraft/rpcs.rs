@@ -95,7 +95,7 @@ async fn an_oversized_batch_is_split() {
     assert_eq!(response, Ok(Ok(Some(log_id::<TypeConfig>(1, 1, 1)))));
     to.raft.wait(None).log_index(Some(1), "two entries").await.unwrap();
     assert_unreachable(
-        client.append_entries(entries(&[17 << 20]), option()).await,
+        client.append_entries(entries(&[128 << 20]), option()).await,
         "exceeds the limit",
     );
 }

@@ -1,6 +1,8 @@
 //! Raft by openraft over this library.
 
 mod batch;
+#[path = "../values/cases.rs"]
+mod cases;
 mod cluster;
 mod errors;
 mod isolated;
@@ -15,6 +17,7 @@ mod snapshot;
 #[path = "../../examples/raft_kv/store.rs"]
 mod store;
 mod uplinks;
+mod values;
 
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};

@@ -158,6 +158,12 @@ fn calls_nest_back_and_forth() {
 
 #[test]
 #[ignore = "run by .ci/mixed-versions"]
+fn raw_calls_and_typed_tells_are_refused_and_never_misread() {
+    in_each_mix_over("udp", |sender, _| sender.run("raw-values"));
+}
+
+#[test]
+#[ignore = "run by .ci/mixed-versions"]
 fn byte_streams_come_back_intact() {
     in_each_mix(|sender, _| sender.run("stream 3"));
 }

@@ -13,10 +13,10 @@ use super::{LIMIT, OLD, ReleaseProcess, in_each_mix_over};
 
 #[test]
 #[ignore = "run by .ci/mixed-versions"]
-fn actors_reply_in_order() {
+fn messages_to_actors_are_reported_lost_and_never_misread() {
     in_each_mix_over("actors", |sender, receiver| {
-        receiver.run("spawn echo");
-        sender.run("echo echo");
+        receiver.run("spawn actor");
+        sender.run("tell actor");
     });
 }
 
@@ -34,7 +34,7 @@ fn death_watch_reports_missing_and_stopped_actors() {
         watcher.until("terminated?", |names| names == "missing first");
         watcher.run("stop-remote second");
         watcher.until("terminated?", |names| names == "missing first second");
-        watcher.run("echo living");
+        watcher.run("tell living");
         assert_eq!(watcher.ask("terminated?"), "missing first second");
     });
 }
@@ -50,7 +50,7 @@ fn death_watch_survives_reconnects() {
         for closing in [watcher, target] {
             let before = closing.ask("connections?");
             closing.run("disconnect");
-            watcher.run("echo living");
+            watcher.run("tell living");
             assert_ne!(closing.ask("connections?"), before);
             assert_eq!(watcher.ask("terminated?"), "");
         }
@@ -60,7 +60,7 @@ fn death_watch_survives_reconnects() {
         target.run("disconnect");
         target.run("stop second");
         watcher.until("terminated?", |names| names == "first second");
-        watcher.run("echo living");
+        watcher.run("tell living");
         assert_eq!(watcher.ask("terminated?"), "first second");
     });
 }

@@ -25,6 +25,7 @@ use crate::error::PeerError;
 use crate::messaging::sink::{RemoteMessageSink, TellSink};
 use crate::messaging::tell::dead_letters::DeadLetter;
 use crate::node_state::NodeState;
+use crate::payload::cbor;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::util::sync::{Mutex, RwLock};
 use crate::util::text::escape;
@@ -80,7 +81,8 @@ const ASK_PATH: &str = "/temp/ask";
 /// unbounded, like atomr's own mailboxes. A message counts as handled once it is in the actor's mailbox. One that does not get
 /// there is reported like [any lost tell](ClusterTransport::on_dead_letter).
 ///
-/// Both nodes must be built from the same message types: the receiver compares the type's full name.
+/// Messages are [encoded as those of a declaration](crate::manual::guide#payloads), so their types can change in a rolling upgrade. A
+/// type must keep its name, but may move to another module.
 ///
 /// ```
 /// # use cluster_quic::{ClusterTransport, Config, InProcessNetwork, atomr::RemoteActors};
@@ -284,7 +286,9 @@ impl RemoteActors {
     ) -> Option<Result<M, FrameError>> {
         let tell = &letter.tell;
         let is_told = tell.manifest == type_name::<M>() && tell.sender_path != Some(ASK_PATH);
-        is_told.then(|| self.inner.decode(tell.payload))
+        is_told.then(|| {
+            self.inner.decode(cbor::Sender::SameType, tell.payload).map_err(FrameError::Decode)
+        })
     }
 
     /// Watches `target`, as `ctx.watch` does for actors of the same node. atomr's own `ctx.watch` does nothing for

@@ -28,6 +28,7 @@ use super::refused::{RefusedEntries, is_refusal};
 use super::rejection::{AppendResponse, Rejection};
 use super::snapshot::{self, TransferError};
 use crate::error::{CallError, StreamError};
+use crate::payload::cbor::Oversize;
 use crate::peer::Peer;
 use crate::transport::ClusterTransport;
 use crate::util::sync::Mutex;
@@ -146,7 +147,8 @@ impl<C: RaftTypeConfig, D> RaftPeer<C, D> {
         limit: Duration,
     ) -> Result<A, RPCError<C>> {
         let peer = self.look_up().await?;
-        let response = call(&peer, name(&self.names), request, limit, limit).await;
+        let response =
+            call(&peer, name(&self.names), request, Oversize::Compress, limit, limit).await;
         response.map_err(|error| self.rpc_error(&error, own, action, limit))
     }
 
@@ -207,10 +209,12 @@ fn call<A: DeserializeOwned + 'static>(
     peer: &Peer,
     name: &str,
     request: &impl Serialize,
+    oversize: Oversize,
     patience: Duration,
     within: Duration,
 ) -> Pin<Box<dyn Future<Output = Result<A, CallError>> + Send>> {
-    let (peer, call) = (peer.clone(), peer.call(name, request).within(within).reserved());
+    let (peer, call) =
+        (peer.clone(), peer.call_or(oversize, name, request).within(within).reserved());
     Box::pin(async move {
         match timeout(patience * 3 / 4, peer.connect()).await {
             Ok(Ok(())) => call.await,
@@ -255,8 +259,9 @@ where
         loop {
             request.entries.truncate(self.max_batch);
             let sent = request.entries.len();
-            match call::<AppendResponse<C>>(&peer, &self.names.append, &request, interval, limit)
-                .await
+            let oversize = if sent > 1 { Oversize::Refuse } else { Oversize::Compress };
+            let name = &self.names.append;
+            match call::<AppendResponse<C>>(&peer, name, &request, oversize, interval, limit).await
             {
                 // The response names the last entry that was sent, so openraft offers the others again.
                 Ok(response) => {

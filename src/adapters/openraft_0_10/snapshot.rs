@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncSeekExt, AsyncWrite, As
 use tokio::sync::{Mutex, Notify};
 
 use crate::messaging::rpc::stream::ByteStream;
-use crate::wire::codec;
+use crate::payload::raw;
 
 /// How much of a snapshot is in memory at a time, beside what the stream holds.
 const PART: usize = 256 << 10;
@@ -51,7 +51,7 @@ pub(super) async fn send<A: DeserializeOwned>(
             }
         }
     };
-    read.and_then(|_| codec::decode(&response).map_err(io::Error::other))
+    read.and_then(|_| raw::decode(&response).map_err(io::Error::other))
         .map_err(TransferError::Stream)
 }
 
@@ -81,7 +81,7 @@ pub(super) async fn read_head<H: DeserializeOwned>(stream: &mut ByteStream) -> i
     }
     let mut head = vec![0; len as usize];
     stream.read_exact(&mut head).await?;
-    codec::decode(&head).map_err(io::Error::other)
+    raw::decode(&head).map_err(io::Error::other)
 }
 
 /// Copies the rest of the stream into `data`, and shuts `data` down.
@@ -104,7 +104,7 @@ pub(super) async fn respond(mut stream: ByteStream, response: &impl Serialize) -
 
 fn encode(value: &impl Serialize) -> io::Result<BytesMut> {
     let mut bytes = BytesMut::new();
-    codec::encode(value, &mut bytes).map_err(io::Error::other)?;
+    raw::encode(value, &mut bytes).map_err(io::Error::other)?;
     Ok(bytes)
 }
 

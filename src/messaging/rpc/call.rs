@@ -30,7 +30,9 @@ use tokio::time::Instant;
 use self::client::Options;
 use self::exchange::{CallResult, Exchange, Progress};
 use crate::error::{CallError, Limit};
+use crate::payload::cbor::Oversize;
 use crate::payload::context::CallContext;
+use crate::payload::raw;
 use crate::peer::Peer;
 use crate::peer::batches::{Reply, Ticket};
 use crate::peer::limits::{CallsOfName, DEFAULT_TIMEOUT};
@@ -43,7 +45,7 @@ use crate::util::tasks;
 use crate::wire::bidi::Tier;
 use crate::wire::message::{Appended, Message};
 use crate::wire::typed::is_error;
-use crate::wire::{MAX_FRAME, call, codec};
+use crate::wire::{MAX_FRAME, call};
 
 /// The future of one raw call, returned by [`Peer::call`]. Its typed counterpart is [`MethodCall`](crate::MethodCall).
 ///
@@ -329,7 +331,8 @@ impl Peer {
     /// handler runs at most once. Queueing, load shedding and cancellation work as described at
     /// [`Method::call`](crate::Method::call).
     ///
-    /// The request is encoded at once, and the [`Call`] holds that copy until it is sent.
+    /// Both values are [encoded as those of a declaration](crate::manual::guide#payloads). The request is encoded at once, and the
+    /// [`Call`] holds that copy until it is sent.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -359,18 +362,6 @@ impl Peer {
     /// # }
     /// ```
     ///
-    /// # bincode
-    /// The request and the response are encoded with bincode, which sends neither field names nor types. That has these
-    /// consequences:
-    ///
-    /// * Both nodes must use exactly the same types. Otherwise a value can change without an error: `21_i32` arrives as
-    ///   `42_u32`.
-    /// * Values can also change without an error in an enum with `#[serde(skip)]` on a variant, and in a struct with
-    ///   `skip_serializing_if`. The latter logs a warning.
-    /// * `#[serde(flatten)]`, tagged and untagged enums and `serde_json::Value` fail with an error. So does a field that you
-    ///   add later, even if it has a default.
-    /// * A decoded value may take up to 32 MiB, and may be nested up to 128 levels deep.
-    ///
     /// # Errors
     /// [`CallError`] says what happened, and whether the peer may have handled the call.
     pub fn call<A: DeserializeOwned>(
@@ -378,11 +369,17 @@ impl Peer {
         name: &str,
         request: &(impl Serialize + ?Sized),
     ) -> Call<A> {
-        let decode = |response: Bytes| {
-            tasks::before_serde(response.len());
-            codec::decode(&response).map_err(|error| CallError::Decode(error.to_string()))
-        };
-        self.calling(name, |buf| codec::encode(request, buf).map(|()| None), decode)
+        self.call_or(Oversize::Compress, name, request)
+    }
+
+    pub(crate) fn call_or<A: DeserializeOwned>(
+        &self,
+        oversize: Oversize,
+        name: &str,
+        request: &(impl Serialize + ?Sized),
+    ) -> Call<A> {
+        let decode = |response: Bytes| raw::decode(&response).map_err(CallError::Decode);
+        self.calling(name, |buf| raw::encode_or(oversize, request, buf).map(|()| None), decode)
     }
 
     /// Like [`call`](Self::call), but the request and the response are bytes. The peer sets its handler with

@@ -1,7 +1,7 @@
 //! [`Received`]: a tell as its handler gets it.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -11,10 +11,9 @@ use tokio::task::coop;
 use crate::error::SendError;
 use crate::node_state::NodeState;
 use crate::payload::context::NodeContext;
+use crate::payload::raw;
 use crate::peer::Peer;
 use crate::peer::pipeline::Pass;
-use crate::util::tasks::before_serde;
-use crate::wire::codec;
 use crate::wire::frame::{FrameError, RemoteTell, RemoteTellRef, Tell, TellDecoder};
 use crate::wire::typed::{is_topic, split_context};
 
@@ -31,6 +30,8 @@ pub struct Received {
     manifest: Span,
     payload: Span,
     sender_path: Option<Span>,
+    /// What a decoded value borrows from, if the payload is compressed.
+    inflated: OnceLock<Box<[u8]>>,
     /// For a tell from a channel.
     handled: Option<Handled>,
 }
@@ -80,6 +81,7 @@ impl Received {
             payload: span(tell.payload),
             sender_path: tell.sender_path.map(|path| span(path.as_bytes())),
             frame,
+            inflated: OnceLock::new(),
             handled: None,
         })
     }
@@ -116,14 +118,13 @@ impl Received {
 
     /// Decodes a message that was made with [`RemoteTell::typed`]. The result may borrow from the tell.
     ///
-    /// Both nodes must use the same type, because [bincode](Peer::call) sends no type information. If the tell can have one of
-    /// several types, check the [`manifest`](Self::manifest) first.
+    /// The payload does not name its type. If the tell can have one of several types,
+    /// check the [`manifest`](Self::manifest) first.
     ///
     /// # Errors
     /// [`FrameError`]: the payload cannot be decoded as a `T`.
     pub fn decode<'a, T: Deserialize<'a>>(&'a self) -> Result<T, FrameError> {
-        before_serde(self.payload().len());
-        codec::decode(self.payload())
+        raw::decode_borrowed(self.payload(), &self.inflated).map_err(FrameError::Decode)
     }
 
     /// The path to which replies go; `None` if the sender expects no reply.

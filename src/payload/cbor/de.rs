@@ -3,6 +3,7 @@
 mod access;
 mod bytes;
 mod items;
+mod namesake;
 
 use std::borrow::Cow;
 
@@ -14,7 +15,7 @@ use serde::{Deserialize, forward_to_deserialize_any};
 use self::access::{Elements, Fields, Variant};
 use self::items::{Integer, Tag, utf8};
 use super::memory::{Memory, Slots, is_buffer};
-use super::{Error, MAX_DEPTH, NULL};
+use super::{Error, MAX_DEPTH, NULL, Sender};
 
 /// `Option`s and newtypes are no levels, but a type may recurse through them without reading a byte.
 const MAX_WRAPPERS: usize = 3 * MAX_DEPTH;
@@ -30,6 +31,7 @@ pub(super) struct Decoder<'de> {
     inline: usize,
     /// The bytes of byte strings, and of packed arrays that became a `Vec<u8>`.
     pub(super) copied: usize,
+    pub(super) sender: Sender,
 }
 
 #[cold]
@@ -59,7 +61,15 @@ impl<'de> Decoder<'de> {
     #[inline]
     pub(super) fn new(item: &'de [u8]) -> Self {
         let memory = Memory::new(usize::MAX);
-        Self { rest: item, depth: 0, wrappers: 0, memory, inline: 0, copied: 0 }
+        Self {
+            rest: item,
+            depth: 0,
+            wrappers: 0,
+            memory,
+            inline: 0,
+            copied: 0,
+            sender: Sender::SameType,
+        }
     }
 
     #[inline]
@@ -275,6 +285,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         _: &'static str,
         visitor: V,
     ) -> Result<V::Value, Error> {
+        self.check_fields(&[])?;
         match self.tag()? {
             Tag::None if self.next_is(major::MAP) => self.deserialize_ignored_any(visitor),
             tag => self.any(tag, visitor),
@@ -288,6 +299,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
+        self.check_fields(fields)?;
         if let Some(mut left) = self.head(major::MAP) {
             let value =
                 self.nested(|decoder| visitor.visit_map(Fields::new(decoder, &mut left, fields)));
@@ -336,6 +348,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
             },
             tag => return self.any(tag, visitor),
         };
+        self.check_variant(variants)?;
         self.place::<V::Value>()?;
         let variant = Variant { name: self.rest, variants, decoder: self, has_content };
         let value = visitor.visit_enum(variant)?;
@@ -391,6 +404,14 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         self.deserialize_str(visitor)
     }
 
+    /// A `&[u8]` is encoded as a sequence, and decoded as bytes.
+    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        match self.tag()? {
+            Tag::PackedArray => self.any(Tag::None, visitor),
+            tag => self.any(tag, visitor),
+        }
+    }
+
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         self.skip()?;
         visitor.visit_unit()
@@ -402,6 +423,6 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     forward_to_deserialize_any! {
-        bool i128 u128 char bytes byte_buf unit map
+        bool i128 u128 char byte_buf unit map
     }
 }

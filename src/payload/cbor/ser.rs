@@ -15,6 +15,18 @@ use crate::util::text::format_truncated;
 use crate::wire::frame::CHUNK;
 use crate::wire::typed::{MAX_ENCODED, PACKED_ARRAY};
 
+#[derive(Clone, Copy)]
+pub(super) struct Style {
+    /// The longest encoding.
+    pub(super) max_bytes: usize,
+    /// The shortest sequence of bytes that is packed.
+    pub(super) min_packed: usize,
+}
+
+impl Style {
+    pub(super) const USUAL: Self = Self { max_bytes: MAX_ENCODED, min_packed: MIN_PACKED };
+}
+
 pub(super) struct Encoder<'a> {
     buf: &'a mut BytesMut,
     limit: usize,
@@ -26,6 +38,7 @@ pub(super) struct Encoder<'a> {
     /// The bytes that were not written, because they would have exceeded the limit.
     pub(super) refused: usize,
     may_share: bool,
+    min_packed: usize,
     /// A byte string whose content is not in `buf`, and its place there.
     pub(super) left_out: Option<(usize, Bytes)>,
 }
@@ -51,8 +64,8 @@ impl From<enc::Error<Error>> for Error {
 
 impl<'a> Encoder<'a> {
     #[inline]
-    pub(super) fn new(buf: &'a mut BytesMut, may_share: bool) -> Self {
-        let [limit, next_check] = [MAX_ENCODED, LONG_WORK].map(|len| buf.len() + len);
+    pub(super) fn new(buf: &'a mut BytesMut, may_share: bool, style: Style) -> Self {
+        let [limit, next_check] = [style.max_bytes, LONG_WORK].map(|len| buf.len() + len);
         Self {
             limit,
             next_check,
@@ -61,6 +74,7 @@ impl<'a> Encoder<'a> {
             copied: 0,
             refused: 0,
             may_share,
+            min_packed: style.min_packed,
             left_out: None,
         }
     }
@@ -293,7 +307,7 @@ impl<'e, 'a> ser::Serializer for &'e mut Encoder<'a> {
         let (min, max) = items.size_hint();
         let len = max.filter(|max| *max == min);
         if is_byte::<I::Item>()
-            && let Some(len @ MIN_PACKED..) = len
+            && let Some(len) = len.filter(|len| *len >= self.min_packed)
         {
             return self.pack(len, items);
         }

@@ -129,7 +129,7 @@ fn serde_s_temporary_buffers_do_not_add_up() {
     fn a_million_fit<T: Serialize + DeserializeOwned>(element: T) {
         let mut buf = BytesMut::new();
         let elements = [&element; 1000];
-        elements[..].serialize(&mut ser::Encoder::new(&mut buf, false)).unwrap();
+        elements[..].serialize(&mut ser::Encoder::new(&mut buf, false, Style::USUAL)).unwrap();
         // Of the limit for a million, which compress to an eighth at best.
         let limit = (MAX_MEMORY / 1000).min(buf.len() / MAX_INFLATION * MEMORY_PER_BYTE);
         de::Decoder::new(&buf).whole::<Vec<T>>(limit).unwrap();

@@ -1,11 +1,8 @@
-//! Warns when a value leaves out a field. bincode has no names, so the receiver would read the next field in its place.
-
-use std::collections::BTreeSet;
+//! Refuses a value that leaves out a field. bincode has no names, so the receiver would read the next field in its place.
 
 use serde::ser::{self, Serialize, Serializer};
 
-use crate::util::sync::Mutex;
-
+use super::USE_A_TOPIC;
 use crate::util::text::format_truncated;
 use crate::wire::MAX_FRAME;
 
@@ -13,18 +10,6 @@ type Name = &'static str;
 
 /// Wraps a value, a serializer, or the serializer of a compound with the name of its type. It changes no byte.
 pub(super) struct Watched<T>(pub(super) T, pub(super) Name);
-
-#[cold]
-fn warn_once(within: Name, field: Name) {
-    static WARNED: Mutex<BTreeSet<(Name, Name)>> = Mutex::new(BTreeSet::new());
-    if WARNED.lock().insert((within, field)) {
-        tracing::warn!(
-            within,
-            field,
-            "a field was skipped, so the receiver will misread this bincode message: use `Method`, `Topic` or `GossipTopic`"
-        );
-    }
-}
 
 impl<T: Serialize + ?Sized> Serialize for Watched<&T> {
     #[inline]
@@ -112,8 +97,9 @@ macro_rules! compounds {
             }
 
             $(fn skip_field(&mut self, $key: Name) -> Result<(), C::Error> {
-                warn_once(self.1, $key);
-                self.0.skip_field($key)
+                Err(ser::Error::custom(format_args!(
+                    "`{}` skips its field `{}`, so the receiver would misread it: {USE_A_TOPIC}", self.1, $key
+                )))
             })?)*
 
             #[inline]

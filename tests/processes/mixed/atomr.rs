@@ -5,15 +5,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use atomr_cluster::{ClusterEventBus, DaemonConfig, Member, MemberStatus, spawn_daemon};
-use atomr_core::actor::{ActorPath, Sender};
+use atomr_core::actor::ActorPath;
 use atomr_core::prelude::{Actor, ActorRef, ActorSystem, Context, Props, async_trait};
-use cluster_quic::atomr::{RemoteActors, join_through, remote_sender};
-use cluster_quic::{ClusterTransport, ConfigBuilder, Peer};
-use tokio::sync::{mpsc, oneshot};
+use cluster_quic::atomr::{RemoteActors, join_through};
+use cluster_quic::{ClusterTransport, ConfigBuilder, FlushError, Peer};
+use tokio::sync::oneshot;
 
-use super::{DEADLINE, number, payload};
+use super::DEADLINE;
 
-/// A message's type must have the same full name in both programs, so it cannot be one of this crate.
 type Request = Vec<u8>;
 
 /// Death watch checks its nodes four times per `idle_timeout`.
@@ -21,26 +20,15 @@ pub(super) fn configure(config: ConfigBuilder) -> ConfigBuilder {
     config.idle_timeout(Duration::from_secs(3)).keep_alive(Duration::from_millis(500))
 }
 
-/// Replies with the number of each request.
-struct Echo;
+/// No message of the other release may reach it.
+struct Unreached;
 
 #[async_trait]
-impl Actor for Echo {
+impl Actor for Unreached {
     type Msg = Request;
 
-    async fn handle(&mut self, ctx: &mut Context<Self>, request: Request) {
-        remote_sender(ctx.sender()).unwrap().tell(number(&request));
-    }
-}
-
-struct Replies(mpsc::UnboundedSender<u32>);
-
-#[async_trait]
-impl Actor for Replies {
-    type Msg = u32;
-
-    async fn handle(&mut self, _: &mut Context<Self>, n: u32) {
-        self.0.send(n).unwrap();
+    async fn handle(&mut self, _: &mut Context<Self>, request: Request) {
+        panic!("{request:?} was misread");
     }
 }
 
@@ -73,13 +61,10 @@ fn commands(node: &ClusterTransport) -> (Peer, impl Iterator<Item = String>) {
     (peer, lines)
 }
 
-/// A command may name an [`Echo`]. `spawn` and `stop` mean one of this node, and the other commands one of the peer.
+/// A command may name an [`Unreached`]. `spawn` and `stop` mean one of this node, and the other commands one of the peer.
 pub(super) async fn run_actors(node: &ClusterTransport) {
     let system = ActorSystem::create(node.address().system(), Default::default()).await.unwrap();
     let actors = RemoteActors::new(&system, node);
-    let (sender, mut replies) = mpsc::unbounded_channel();
-    let client = system.actor_of(Props::create(move || Replies(sender.clone())), "client").unwrap();
-    actors.expose_actor(client.clone());
     let terminated = Arc::<Mutex<Vec<String>>>::default();
     let watcher = Watcher { actors: actors.clone(), terminated: Arc::clone(&terminated) };
     let watcher = system.actor_of(Props::create(move || watcher.clone()), "watcher").unwrap();
@@ -98,7 +83,7 @@ pub(super) async fn run_actors(node: &ClusterTransport) {
             "dial" => peer.connect().await.unwrap(),
             "disconnect" => peer.disconnect(),
             "spawn" => {
-                let actor = system.actor_of(Props::create(|| Echo), name).unwrap();
+                let actor = system.actor_of(Props::create(|| Unreached), name).unwrap();
                 actors.expose_actor(actor.clone());
                 spawned.insert(name.to_owned(), actor);
             }
@@ -110,14 +95,10 @@ pub(super) async fn run_actors(node: &ClusterTransport) {
                 watching.await.unwrap();
                 peer.flush().await.unwrap();
             }
-            "echo" => {
-                let (echo, numbers) = (remote(), 0..200);
-                for n in numbers.clone() {
-                    echo.tell_from(payload(n, 1024), Sender::Local(client.as_untyped()));
-                }
-                for n in numbers {
-                    assert_eq!(replies.recv().await, Some(n));
-                }
+            "tell" => {
+                (0..600).for_each(|len| remote().tell(vec![1; len]));
+                let error = peer.flush().await.unwrap_err();
+                assert_eq!(error, FlushError::Lost { frames: 600 });
             }
             "shutdown" => assert!(node.shutdown(DEADLINE).await.is_clean()),
             _ => panic!("unknown command {command}"),

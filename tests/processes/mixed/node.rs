@@ -11,7 +11,10 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_quic::{ByteStream, ClusterTransport, Config, DevCa, Peer, Received, RemoteTell};
+use bytes::Bytes;
+use cluster_quic::{
+    ByteStream, CallError, ClusterTransport, Config, DevCa, Peer, Received, RemoteTell,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -81,7 +84,8 @@ async fn main() {
             "tell-and-break" => tell(&peer, count, 8, true).await,
             "call" => concurrently(count, |n| call(peer.clone(), n, n as usize)).await,
             "call-large" => concurrently(count, |n| call(peer.clone(), n, 4 << 20)).await,
-            "call-nested" => assert_eq!(nest(peer.clone(), count).await, count),
+            "call-nested" => assert_eq!(nest(peer.clone(), count as u8).await, count as u8),
+            "raw-values" => send_raw_values(&peer).await,
             "stream" => concurrently(count, |n| stream(peer.clone(), n)).await,
             "upload" => upload(&peer, count).await,
             "typed" => typed::send(&node, peer.address(), count).await,
@@ -123,6 +127,10 @@ fn serve(node: &ClusterTransport, state: &'static State) {
     });
     let on_tell = move |tell: Received| async move {
         state.stalled.subscribe().wait_for(|stalled| !stalled).await.unwrap();
+        if tell.manifest() == "value" {
+            tell.decode::<Vec<u8>>().unwrap_err();
+            return;
+        }
         if tell.manifest() == "break" {
             tell.peer().disconnect();
         }
@@ -132,7 +140,9 @@ fn serve(node: &ClusterTransport, state: &'static State) {
         *next += 1;
     };
     node.on_tell(on_tell).unwrap();
-    node.on_call("nest", nest).unwrap();
+    let on_nest = async |peer, depth: Bytes| Ok::<_, String>([nest(peer, depth[0]).await]);
+    node.on_call_bytes("nest", on_nest).unwrap();
+    node.on_call("len", async |_, data: Vec<u8>| data.len()).unwrap();
     let echo = move |_, request: bytes::Bytes| async move {
         assert!(ledger().calls.insert(number(&request)));
         Ok::<_, String>(request)
@@ -193,10 +203,19 @@ async fn call(peer: Peer, n: u32, len: usize) {
     assert!(peer.call_bytes("echo", &request).within(DEADLINE).await.unwrap() == request);
 }
 
-async fn nest(peer: Peer, depth: u32) -> u32 {
+async fn nest(peer: Peer, depth: u8) -> u8 {
     let Some(rest) = depth.checked_sub(1) else { return 0 };
-    let reached: u32 = peer.call("nest", &rest).within(DEADLINE).await.unwrap();
-    reached + 1
+    peer.call_bytes("nest", [rest]).within(DEADLINE).await.unwrap()[0] + 1
+}
+
+/// The releases encode `serde` values outside declarations differently. One of these lengths could pass for the other encoding.
+async fn send_raw_values(peer: &Peer) {
+    for data in (0..600).map(|len| vec![1_u8; len]) {
+        let error = peer.call::<usize>("len", &data).within(DEADLINE).await.unwrap_err();
+        assert!(matches!(error, CallError::QuestionRefused(_)), "{error}");
+        peer.tell(RemoteTell::typed("/value", "value", &data).unwrap()).unwrap();
+    }
+    peer.flush().await.unwrap();
 }
 
 async fn stream(peer: Peer, n: u32) {

@@ -227,9 +227,10 @@ async fn messages_that_cannot_be_queued_are_counted_and_reported() {
     let inbox = a.actors.actor_selection(&format!("{}/user/inbox", address(1))).unwrap();
     let peer = a.transport.peer(&address(1)).unwrap();
     inbox.tell(Awkward::Unencodable);
-    // The payload of the first fits, but its frame does not.
-    inbox.tell(Awkward::Bytes(vec![0; cluster_quic::MAX_FRAME - 10]));
-    inbox.tell(Awkward::Bytes(vec![0; cluster_quic::MAX_FRAME + 10]));
+    // The first cannot be compressed, and the second is too large for that.
+    let mut random = kit::Random::new(1);
+    inbox.tell(Awkward::Bytes((0..cluster_quic::MAX_FRAME).map(|_| random.next() as u8).collect()));
+    inbox.tell(Awkward::Bytes(vec![0; 128 << 20]));
     inbox.tell(Awkward::Bytes(Vec::new()));
     assert!(matches!(peer.flush().await, Err(FlushError::Lost { frames: 3, .. })));
     peer.quarantine(b.transport.incarnation());

@@ -61,7 +61,7 @@ async fn ask_fails_at_once_with_its_cause_on_any_node() {
     let begin = Instant::now();
     for (host, node) in nodes.iter().enumerate() {
         node.spawn("drops", |_, reply: Question| drop(reply));
-        node.spawn("talks", |_, reply: Question| reply.send("x".repeat(17 << 20)));
+        node.spawn("talks", |_, reply: Question| reply.send("x".repeat(128 << 20)));
         node.spawn("numbers", |_, _: u64| {});
         let ask = async |name| {
             nodes[0].handle(host, name).ask(|it: Question| it, LONG).await.unwrap_err()
@@ -71,7 +71,7 @@ async fn ask_fails_at_once_with_its_cause_on_any_node() {
         assert!(ask("drops").await.to_string().contains("dropped without a reply"));
         assert!(ask("talks").await.to_string().contains("the reply cannot be sent"));
         let large =
-            nodes[0].handle(host, "drops").ask(|it: Question| (it, "x".repeat(17 << 20)), LONG);
+            nodes[0].handle(host, "drops").ask(|it: Question| (it, "x".repeat(128 << 20)), LONG);
         assert!(matches!(large.await, Err(CallError::TooLarge { .. })));
     }
     assert!(begin.elapsed() < secs(1));

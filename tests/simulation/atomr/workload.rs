@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use atomr_core::prelude::{Actor, ActorRef, ActorSystem, Context, Props, async_trait};
 use cluster_quic::atomr::{ActorHandle, RemoteActors, ReplyTo};
+use cluster_quic::fuzz_support::decode_typed;
 use kit::Random;
 use serde::{Deserialize, Deserializer, Serialize};
 use tokio::time::{Instant, sleep};
@@ -115,9 +116,12 @@ pub(super) fn start(world: &mut World, process: usize, hosts: usize) {
     ledger(|ledger| ledger.steady.push(steady));
     let hook = own.node.on_dead_letter(|letter| {
         if letter.tell.manifest == std::any::type_name::<Message>() {
-            let (id, _): (usize, _) =
-                bincode::serde::decode_from_slice(letter.tell.payload, bincode::config::standard())
-                    .unwrap();
+            /// Decoding a whole `Message` would count as a delivery.
+            #[derive(Deserialize)]
+            struct OnlyId {
+                id: usize,
+            }
+            let OnlyId { id } = decode_typed(&letter.tell.payload[1..]).unwrap();
             ledger(|ledger| {
                 ledger.messages[id].dead_letters += 1;
                 ledger.messages[id].is_unhandled |= letter.is_unhandled();

@@ -29,12 +29,12 @@ pub(crate) const LONGEST_HANDLER: Duration = Duration::from_millis(600);
 pub(crate) enum Form {
     Method,
     FailFast,
-    Bincode,
+    Raw,
     Bytes,
     Grpc,
 }
 
-const FORMS: [Form; 5] = [Form::Method, Form::FailFast, Form::Bincode, Form::Bytes, Form::Grpc];
+const FORMS: [Form; 5] = [Form::Method, Form::FailFast, Form::Raw, Form::Bytes, Form::Grpc];
 
 /// Makes a call, and checks its response.
 async fn exchange(
@@ -49,7 +49,7 @@ async fn exchange(
     let response: Vec<u8> = match form {
         Form::Method => method().await?.into_vec(),
         Form::FailFast => method().fail_fast().await?.into_vec(),
-        Form::Bincode => cx.peer(to).call::<ByteBuf>(CALL, &bytes).within(limit).await?.into_vec(),
+        Form::Raw => cx.peer(to).call::<ByteBuf>(CALL, &bytes).within(limit).await?.into_vec(),
         Form::Bytes if request.id.is_multiple_of(2) => {
             cx.peer(to).call_shared(CALL_BYTES, bytes.into_vec().into()).within(limit).await?.into()
         }

@@ -23,13 +23,14 @@ use super::{ASK_PATH, Inner, NO_REPLY, REPLY};
 use crate::error::{AssociationError, CallError};
 use crate::messaging::sink::Undelivered;
 use crate::messaging::tell::flush::Unconfirmed;
+use crate::payload::cbor::Sender;
+use crate::payload::raw;
 use crate::peer::outbound::Receipt;
 use crate::typed::topic::unconfirmed;
 use crate::util::sync::Mutex;
 use crate::util::tasks::{BoxFuture, after};
 use crate::util::text::{MAX_ERROR_BYTES, escape_truncated};
 use crate::wire::address::{Address, Incarnation};
-use crate::wire::codec;
 use crate::wire::frame::{self, RemoteTellRef};
 
 /// The encoded reply, or why none will come.
@@ -73,7 +74,7 @@ impl<R> ReplyTo<R> {
     {
         let asker = self.actors.remote(&self.ask.node, ASK_PATH);
         let mut payload = self.header();
-        let encoded = codec::encode(&reply, &mut payload);
+        let encoded = raw::encode(&reply, &mut payload);
         let tell = asker.tell(REPLY, &payload);
         match encoded.and_then(|()| frame::check_len(tell.encoded_len())) {
             Ok(_) => _ = asker.send(&tell, None),
@@ -231,7 +232,7 @@ impl<M: Serialize + Send + 'static> ActorHandle<M> {
                 biased;
                 Ok(reply) = &mut pending.reply => {
                     let reply = reply.map_err(CallError::Failed)?;
-                    pending.actors.decode(&reply).map_err(|error| CallError::Decode(error.to_string()))
+                    pending.actors.decode(Sender::SameType, &reply).map_err(CallError::Decode)
                 }
                 error = failure(&actor, &receipt) => Err(error),
                 _ = actor.node.closing() => Err(CallError::ConnectionLost(AssociationError::ShuttingDown)),

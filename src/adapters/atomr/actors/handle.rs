@@ -15,12 +15,12 @@ use super::incoming::MAX_PATH;
 use super::remote::{RemoteActor, encode, typed};
 use super::{Inner, split};
 use crate::error::SendError;
+use crate::payload::cbor::Sender;
+use crate::payload::raw;
 use crate::peer::outbound::Refused;
 use crate::peer::shared::refusal;
 use crate::transport::no_peer;
 use crate::wire::address::{Address, AddressError};
-use crate::wire::codec;
-use crate::wire::frame::FrameError;
 
 tokio::task_local! {
     /// The node for which a message is being decoded. The handles in the message send through it.
@@ -29,9 +29,13 @@ tokio::task_local! {
 
 impl Inner {
     /// Decodes a message that may hold handles.
-    pub(super) fn decode<M: DeserializeOwned>(&self, payload: &[u8]) -> Result<M, FrameError> {
+    pub(super) fn decode<M: DeserializeOwned>(
+        &self,
+        sender: Sender,
+        payload: &[u8],
+    ) -> Result<M, String> {
         let this = self.this.upgrade().expect("`self` is alive");
-        RECEIVER.sync_scope(this, || codec::decode(payload))
+        RECEIVER.sync_scope(this, || raw::decode_from(sender, payload))
     }
 }
 

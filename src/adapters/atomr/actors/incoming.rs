@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 
 use super::{Inner, NO_REPLY, REPLY, STOP, TERMINATED, UNWATCH, WATCH};
 use crate::messaging::sink::{RemoteMessageSink, Undelivered};
+use crate::payload::cbor;
 use crate::wire::address::Address;
 use crate::wire::call::Refusal;
 use crate::wire::frame::RemoteTellRef;
@@ -34,17 +35,16 @@ impl<M: DeserializeOwned + Send + 'static> Target for ActorRef<M> {
         tell: &RemoteTellRef<'_>,
         sender: Sender,
     ) -> Result<(), Undelivered> {
-        if tell.manifest != type_name::<M>() {
-            let (path, takes, got) = (tell.target_path, type_name::<M>(), tell.manifest);
-            return Err(undecodable(format!(
-                "the actor {path} expects `{takes}`, but received `{got}`"
-            )));
-        }
+        let (path, expected, got) = (tell.target_path, type_name::<M>(), tell.manifest);
+        let mismatch = || format!("the actor {path} expects `{expected}`, but received `{got}`");
+        let of_sender = compare_types(expected, got).ok_or_else(|| undecodable(mismatch()))?;
         if self.is_terminated() {
             return Err(no_receiver(format!("the actor {} has stopped", tell.target_path)));
         }
-        let message =
-            actors.decode(tell.payload).map_err(|error| undecodable(error.to_string()))?;
+        let message = actors.decode(of_sender, tell.payload).map_err(|cause| match of_sender {
+            cbor::Sender::SameType => undecodable(format!("`{got}` cannot be decoded: {cause}")),
+            cbor::Sender::Namesake => undecodable(format!("{}: {cause}", mismatch())),
+        })?;
         self.tell_from(message, sender);
         Ok(())
     }
@@ -56,6 +56,20 @@ impl<M: DeserializeOwned + Send + 'static> Target for ActorRef<M> {
     fn has_ended(&self) -> bool {
         self.is_terminated()
     }
+}
+
+/// `None` if the names of two types differ in more than their modules.
+fn compare_types(own: &str, manifest: &str) -> Option<cbor::Sender> {
+    fn without_modules(name: &str) -> impl Iterator<Item = &str> {
+        let paths = name.split_inclusive(['<', '>', '(', ')', '[', ']', ',', ';', '&', ' ']);
+        paths.map(|path| path.rsplit_once("::").map_or(path, |(_, last)| last))
+    }
+    if own == manifest {
+        return Some(cbor::Sender::SameType);
+    }
+    // Every named type has a module, and the manifest of an application's own tell need not.
+    let is_namesake = manifest.contains("::") && without_modules(own).eq(without_modules(manifest));
+    is_namesake.then_some(cbor::Sender::Namesake)
 }
 
 pub(super) fn no_receiver(text: String) -> Undelivered {
@@ -106,7 +120,13 @@ impl RemoteMessageSink for NoActorMessages {
         from: &Address,
         tell: RemoteTellRef<'_>,
     ) -> Result<(), Undelivered> {
-        if self.actors.manifests.read().contains(tell.manifest) {
+        if self
+            .actors
+            .manifests
+            .read()
+            .iter()
+            .any(|own| compare_types(own, tell.manifest).is_some())
+        {
             return Err(not_exposed(tell.target_path));
         }
         self.sink.deliver_or_return(from, tell)

@@ -15,6 +15,7 @@ use crate::error::{CallError, PeerError, SendError};
 use crate::messaging::sink::Undelivered;
 use crate::messaging::tell::infallible::unqueued;
 use crate::node_state::NodeState;
+use crate::payload::raw;
 use crate::peer::Peer;
 use crate::peer::outbound::{Loss, Receipt};
 use crate::telemetry::event::{Event, LostReason};
@@ -22,9 +23,9 @@ use crate::transport::{WeakTransport, no_peer};
 use crate::typed::topic::refusal;
 use crate::util::text::escape;
 use crate::wire::address::Address;
-use crate::wire::codec;
-use crate::wire::frame::{FrameError, MAX_FRAME, RemoteTellRef};
+use crate::wire::frame::{FrameError, RemoteTellRef};
 use crate::wire::lane::Lane;
+use crate::wire::typed::MAX_PLAIN;
 
 /// Returns a handle for answering the actor that sent the present message, if it is on another node. `M` is the type
 /// of its messages. Pass `ctx.sender()`.
@@ -65,17 +66,14 @@ const NOT_ENCODED: u32 = u32::MAX;
 /// Marks a message that is too large. Its payload is its length, in native byte order.
 const TOO_LARGE: u32 = u32::MAX - 1;
 
-/// atomr's number for bincode.
-const BINCODE: u32 = 1;
-
-/// Most messages fit, so that their buffer does not grow field by field.
-const FIRST_CAPACITY_BYTES: usize = 128;
+/// Marks a message in this library's encoding, for which atomr has no serializer.
+const ENCODED: u32 = u32::MAX - 2;
 
 /// Gives `actor` the type of its messages.
 pub(super) fn typed<M: Serialize + Send + 'static>(actor: Arc<dyn RemoteRef>) -> ActorRef<M> {
     let serialize = |message: M, sender: Option<ActorPath>| {
         let (serializer_id, payload) = match encode(&message) {
-            Ok(payload) => (BINCODE, payload),
+            Ok(payload) => (ENCODED, payload),
             Err(FrameError::TooLarge { len, .. }) => (TOO_LARGE, len.to_ne_bytes().into()),
             Err(error) => (NOT_ENCODED, error.to_string().into_bytes()),
         };
@@ -85,8 +83,8 @@ pub(super) fn typed<M: Serialize + Send + 'static>(actor: Arc<dyn RemoteRef>) ->
 }
 
 pub(super) fn encode<M: Serialize>(message: &M) -> Result<Vec<u8>, FrameError> {
-    let mut payload = BytesMut::with_capacity(FIRST_CAPACITY_BYTES);
-    codec::encode(message, &mut payload)?;
+    let mut payload = BytesMut::new();
+    raw::encode(message, &mut payload)?;
     Ok(payload.into())
 }
 
@@ -199,7 +197,7 @@ impl RemoteRef for RemoteActor {
             NOT_ENCODED => FrameError::Encode(String::from_utf8_lossy(&payload).into()),
             TOO_LARGE => {
                 let len = payload.try_into().map_or(usize::MAX, usize::from_ne_bytes);
-                FrameError::TooLarge { len, max: MAX_FRAME }
+                FrameError::TooLarge { len, max: MAX_PLAIN }
             }
             _ => {
                 let sender = sender.as_ref().map(path_for_others);

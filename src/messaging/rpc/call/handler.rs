@@ -10,11 +10,11 @@ use serde::de::DeserializeOwned;
 
 use crate::error::CallError;
 use crate::messaging::rpc::feed::pushed::Rest;
+use crate::payload::raw;
 use crate::peer::Peer;
-use crate::util::tasks::{BoxFuture, before_serde};
+use crate::util::tasks::BoxFuture;
 use crate::util::text::error_text;
 use crate::wire::call::{put_copied, put_shared, response};
-use crate::wire::codec;
 use crate::wire::frame::{CHUNK, PREFIX};
 use crate::wire::message::Message;
 use crate::wire::typed::is_error;
@@ -153,10 +153,9 @@ fn take<A: AsRef<[u8]> + Default + Send + 'static>(result: &mut dyn Any) -> Opti
 }
 
 fn encode(value: &impl Serialize) -> Result<Response, String> {
-    response(|buf| codec::encode(value, buf).map(|()| None)).map(Response::Raw).map_err(error_text)
+    response(|buf| raw::encode(value, buf).map(|()| None)).map(Response::Raw).map_err(error_text)
 }
 
 fn decode<Q: DeserializeOwned>(request: Bytes) -> Result<Q, String> {
-    before_serde(request.len());
-    codec::decode(&request).map_err(error_text)
+    raw::decode(&request)
 }

@@ -205,6 +205,7 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
         if !self.has_content {
             return Ok(());
         }
+        self.decoder.check_fields(&[])?;
         let (mut name, mut content) = (Decoder::new(self.name), Decoder::new(self.decoder.rest));
         let name = name.tag().and_then(|_| name.text());
         let has_fields = matches!(content.tag(), Ok(Tag::None)) && content.next_is(major::MAP);
@@ -229,7 +230,7 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let mut none = Decoder::new(&[UNDEFINED]);
+        let mut none = Decoder { sender: self.decoder.sender, ..Decoder::new(&[UNDEFINED]) };
         let decoder = if self.has_content { self.decoder } else { &mut none };
         decoder.deserialize_struct("", fields, visitor)
     }
