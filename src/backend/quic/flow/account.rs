@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::task::Waker;
 
-use super::shares::{Class, Policy, Priority, SPARSE};
+use super::shares::{Class, Policy, Priority, SPARSE, Turn};
 use super::totals::Load;
 use super::tuner::Tuner;
 use super::window::Windows;
@@ -28,6 +28,8 @@ pub(super) struct Account {
     pub(super) stream: Weak<dyn Stream>,
     pub(super) policy: Policy,
     pub(super) priority: Priority,
+    /// When it last gained from a raise of its class.
+    pub(super) last_turn: Option<Turn>,
     /// Offsets up to which quinn has the stream, the peer's QUIC stack has it, and the peer's application has read it.
     pub(super) written: u64,
     pub(super) acked: u64,
@@ -52,6 +54,7 @@ impl Account {
             stream,
             policy: Policy::Share(Class::Calls),
             priority: Priority::Shared,
+            last_turn: None,
             written: offset,
             acked: offset,
             consumed: 0,

@@ -237,6 +237,9 @@ impl Ledger {
             account.acked += acked;
             if let (Some(class), Some(shares)) = (account.policy.class(), &mut self.shares) {
                 shares.on_ack(class, acked);
+                if account.priority == Priority::Underserved {
+                    account.last_turn = Some(shares.take_turn(class));
+                }
             }
         }
         self.totals.update(id, before, account.load());
@@ -345,13 +348,20 @@ impl Ledger {
         let Some(shares) = &mut self.shares else { return false };
         shares.advance(sent, cwnd, self.totals.backlogs);
         for class in Class::ALL {
-            let (due, outdated) = match shares.priority(class) {
-                Priority::Shared => (Priority::Shared, Priority::Underserved),
-                raised => (raised, Priority::Shared),
+            let due = shares.priority(class);
+            let mut raised = self.totals.streams_at(class, Priority::Underserved);
+            let outdated: Vec<_> = match due {
+                Priority::Shared => raised.by_ref().collect(),
+                _ if raised.next().is_some() => Vec::new(),
+                _ => (self.totals.streams_at(class, Priority::Shared))
+                    .filter(|id| {
+                        self.streams.get(id).is_some_and(|it| shares.is_due(class, it.last_turn))
+                    })
+                    .collect(),
             };
-            while let Some(id) = self.totals.first_at(class, outdated)
-                && let Some(account) = self.streams.get_mut(&id)
-            {
+            drop(raised);
+            for id in outdated {
+                let Some(account) = self.streams.get_mut(&id) else { continue };
                 let before = account.load();
                 account.priority = due;
                 self.totals.update(id, before, account.load());

@@ -3,6 +3,9 @@
 //! quinn's priorities are strict, and streams of one priority take turns by the packet. So unequal priorities starve a class,
 //! and with equal ones 256 calls leave a tell lane 1/257 of the link. Here the three classes have equal priority, and a
 //! class is raised while it has had less than its share. No write is held back, so the link never idles.
+//!
+//! A new priority applies only from a stream's next packet. So the first stream of a raised class to send keeps the others of its class
+//! waiting too, and they have to take [turns](Turn).
 
 use crate::backend::Traffic;
 use crate::wire::lane::Lane;
@@ -89,6 +92,10 @@ pub(super) struct Backlog {
     pub(super) bytes: u64,
 }
 
+/// Numbers the pieces that a class has delivered while it was raised.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Turn(u32);
+
 /// The accounts of the classes, for one period in which streams compete.
 #[derive(Debug, Default)]
 pub(super) struct Shares([Account; 3]);
@@ -99,6 +106,9 @@ struct Account {
     deficit: i64,
     /// Whether another class has more streams, and so gains from taking turns.
     outnumbered: bool,
+    /// How many of its streams have a backlog.
+    streams: u32,
+    turn: Turn,
     /// How much of [`SPARSE_BURST`] is used up.
     sparse: u64,
     /// How much of [`BATCH_BURST`] is used up.
@@ -130,6 +140,19 @@ impl Shares {
         self.0[class as usize].deficit -= bytes as i64;
     }
 
+    /// A raised stream of `class` has delivered a piece.
+    pub(super) fn take_turn(&mut self, class: Class) -> Turn {
+        let turn = &mut self.0[class as usize].turn;
+        turn.0 = turn.0.wrapping_add(1);
+        *turn
+    }
+
+    /// Whether each other stream of `class` could have had a turn since `last`. That is true for one stream at least.
+    pub(super) fn is_due(&self, class: Class, last: Option<Turn>) -> bool {
+        let Account { turn, streams, .. } = self.0[class as usize];
+        last.is_none_or(|last| turn.0.wrapping_sub(last.0) >= streams.saturating_sub(1))
+    }
+
     /// Accounts for `sent` more bytes on the link. `cwnd` is the congestion window.
     pub(super) fn advance(&mut self, sent: u64, cwnd: u64, backlogs: [Backlog; 3]) {
         let most = backlogs.iter().map(|backlog| backlog.streams).max().unwrap_or(0);
@@ -140,6 +163,7 @@ impl Shares {
             account.sparse = account.sparse.saturating_sub(sent / SPARSE_SHARE);
             account.batched = account.batched.saturating_sub(sent / SPARSE_SHARE);
             account.outnumbered = backlog.streams < most;
+            account.streams = backlog.streams;
             let deficit = account.deficit + (sent / SHARE) as i64;
             account.deficit = deficit.clamp(-debt, (backlog.bytes + BURST) as i64);
         }
@@ -173,6 +197,16 @@ mod tests {
             }
         }
         assert!((249..=251).contains(&raised), "{raised}");
+    }
+
+    #[test]
+    fn a_stream_is_raised_again_after_the_others_of_its_class() {
+        let mut shares = Shares::default();
+        shares.advance(0, 0, [256, 3, 1].map(|streams| Backlog { streams, bytes: 100_000 }));
+        let turns = [(); 3].map(|()| Some(shares.take_turn(Class::Tells)));
+        assert_eq!(turns.map(|last| shares.is_due(Class::Tells, last)), [true, false, false]);
+        let only = Some(shares.take_turn(Class::ByteStreams));
+        assert!(shares.is_due(Class::ByteStreams, only) && shares.is_due(Class::Tells, None));
     }
 
     #[test]

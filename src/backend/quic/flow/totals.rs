@@ -54,10 +54,11 @@ impl Totals {
         }
     }
 
-    /// The first stream of `class` that has a backlog at this `priority`.
-    pub(super) fn first_at(&self, class: Class, priority: Priority) -> Option<u64> {
-        let mut streams = self.backlogged.range((class, priority, 0)..=(class, priority, u64::MAX));
-        streams.next().map(|(.., id)| *id)
+    /// The streams of `class` that have a backlog at this `priority`.
+    pub(super) fn streams_at(&self, class: Class, priority: Priority) -> impl Iterator<Item = u64> {
+        self.backlogged
+            .range((class, priority, 0)..=(class, priority, u64::MAX))
+            .map(|(.., id)| *id)
     }
 }
 
