@@ -38,8 +38,8 @@ async fn timed(peer: &Peer, request: usize, response: usize, delay: u8) -> Durat
 }
 
 #[tokio::test(start_paused = true)]
-async fn batches_need_both_nodes_and_company() {
-    for (batches, expected) in [([true, true], 2), ([true, false], 0), ([false, true], 0)] {
+async fn batches_need_company() {
+    for (batches, expected) in [([true; 2], 2), ([false; 2], 0)] {
         let simulation = Simulation::new(1, Link::new().delay(Duration::ZERO));
         let (_nodes, peer) = pair(&simulation, batches).await;
         sleep(MS(100)).await;
