@@ -55,7 +55,6 @@ pub(crate) enum Sender {
     /// It is a version of the receiver's type.
     SameType,
     /// It only has the same name, so its fields and variants must show that it is related.
-    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
     Namesake,
 }
 

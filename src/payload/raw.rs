@@ -52,11 +52,20 @@ pub(crate) fn encode_or<T: Serialize + ?Sized>(
     value: &T,
     buf: &mut BytesMut,
 ) -> Result<(), FrameError> {
+    buf.reserve(cbor::SMALL);
+    buf.put_u8(MARK);
+    let start = buf.len();
+    cbor::encode_lendable(value, buf, oversize)?;
+    // Only now, because a value may hand over its items when it is serialized.
     let mut leading = LeadingBytes(0);
     let _has_other_item = value.serialize(&mut leading);
-    buf.reserve(cbor::SMALL);
-    buf.put_bytes(MARK, leading.0 + 1);
-    cbor::encode_lendable(value, buf, oversize)
+    if let LeadingBytes(marks @ 1..) = leading {
+        let end = buf.len();
+        buf.put_bytes(MARK, marks);
+        buf.copy_within(start..end, start + marks);
+        buf[start..][..marks].fill(MARK);
+    }
+    Ok(())
 }
 
 /// Returns the value, or the cause in words.

@@ -11,6 +11,7 @@ use std::str::Utf8Error;
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::error::{DecodeError, EncodeError};
 use bytes::{BufMut, BytesMut};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::budget::Budget;
@@ -73,16 +74,24 @@ pub(crate) fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, Fr
 ///
 /// serde counts a skipped variant when it encodes, and not when it decodes, so each later variant is read as its successor. A field
 /// that is skipped in one direction shifts its neighbours. The sender can see neither.
-pub(crate) fn check_round_trip<T: Serialize>(value: &T, bytes: &[u8]) -> Result<(), FrameError> {
-    let mut again = BytesMut::with_capacity(bytes.len());
-    // The entries of a hash map may be in another order.
-    let histogram = |bytes: &[u8]| {
-        let mut counts = [0_u32; 256];
-        bytes.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
-        counts
+pub(crate) fn check_round_trip<T: Serialize + DeserializeOwned>(
+    value: &T,
+    bytes: &[u8],
+) -> Result<(), FrameError> {
+    let encoded = |value: &T| {
+        let mut buf = BytesMut::with_capacity(bytes.len());
+        encode(value, &mut buf).ok().map(|()| buf)
     };
-    if encode(value, &mut again).is_ok()
-        && (again == bytes || histogram(&again) == histogram(bytes))
+    let is_permutation = |other: &[u8]| histogram(other) == histogram(bytes);
+    // The entries of a hash map may be in another order. Shifted fields may look like that once, but shift again.
+    let is_stable = |again: &[u8]| {
+        decode(again)
+            .ok()
+            .and_then(|value| encoded(&value))
+            .is_some_and(|third| is_permutation(&third))
+    };
+    if encoded(value)
+        .is_some_and(|again| again == bytes || is_permutation(&again) && is_stable(&again))
     {
         return Ok(());
     }
@@ -90,6 +99,12 @@ pub(crate) fn check_round_trip<T: Serialize>(value: &T, bytes: &[u8]) -> Result<
     Err(FrameError::Decode(format!(
         "`{name}` would be misread, as when it skips a variant or a field: {USE_A_TOPIC}"
     )))
+}
+
+fn histogram(bytes: &[u8]) -> [u32; 256] {
+    let mut counts = [0; 256];
+    bytes.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
+    counts
 }
 
 /// Puts bincode's error into words. Its own text is Rust code, such as `OtherString("...")`.

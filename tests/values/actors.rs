@@ -130,6 +130,10 @@ modules! {
         pub(super) enum Command { Pay(u8), Stop { refund: bool }, Reset }
         pub(super) struct Ping;
         pub(super) struct Limits { pub(super) orders: Option<u8> }
+        pub(super) struct Flat { pub(super) price: u8 }
+        pub(super) struct Query { pub(super) price: u8 }
+        #[serde(tag = "type")]
+        pub(super) enum Event { Paid, Update { price: u8 } }
     }
     moved {
         pub(super) struct Settings { pub(super) id: u8, pub(super) currency: Option<char> }
@@ -141,6 +145,11 @@ modules! {
         pub(super) enum Command { Stop, Reset { #[serde(default)] queue: u8 }, #[serde(other)] Unknown }
         pub(super) struct Ping { hops: Option<u8> }
         pub(super) struct Limits { recipients: Option<u8> }
+        pub(super) struct Flat { #[serde(flatten)] limits: Limits }
+        #[serde(untagged)]
+        pub(super) enum Query { All { folder: Option<u8> } }
+        #[serde(tag = "type")]
+        pub(super) enum Event { Update { relay: Option<u8> }, #[serde(other)] Unknown }
     }
 }
 
@@ -172,5 +181,28 @@ async fn unrelated_type_is_reported_and_not_made_of_defaults() {
     {
         refused::<mail::Command>(command).await;
     }
+    refused::<mail::Flat>(shop::Flat { price: 1 }).await;
+    refused::<mail::Query>(shop::Query { price: 1 }).await;
+    refused::<mail::Event>(shop::Event::Paid).await;
+    refused::<mail::Event>(shop::Event::Update { price: 1 }).await;
     refused::<u64>(1_u32).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn handles_work_in_an_untagged_enum_and_when_forwarded() {
+    #[derive(Serialize, serde::Deserialize)]
+    #[serde(untagged)]
+    enum Store {
+        Put { reply: ReplyTo<u8>, value: u8 },
+        Get { reply: ReplyTo<u8>, next: Option<ActorHandle<Store>> },
+    }
+    let [a, b] = Node::pair().await;
+    let (mut at_a, mut at_b) = (a.inbox(), b.inbox());
+    let ask =
+        a.inbox_of(&b).ask(|reply| Store::Get { reply, next: Some(a.inbox_of(&a)) }, kit::LIMIT);
+    let Some(Store::Get { reply, next: Some(next) }) = at_b.recv().await else { panic!("at b") };
+    next.tell(Store::Get { reply, next: None });
+    let Some(Store::Get { reply, next: None }) = at_a.recv().await else { panic!("at a") };
+    reply.send(7);
+    assert_eq!(ask.await, Ok(7));
 }

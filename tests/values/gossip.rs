@@ -48,11 +48,12 @@ async fn fields_that_are_skipped_in_one_direction_are_reported() {
     struct Load {
         #[serde(skip_serializing)]
         cached: u8,
+        errors: u8,
         #[serde(skip_deserializing)]
         derived: u8,
     }
     assert_reported(
-        RawGossip::carry::<_, Load>(Load { cached: 0, derived: 9 }).await,
+        RawGossip::carry::<_, Load>(Load { cached: 0, errors: 0, derived: 9 }).await,
         "would be misread",
     );
 }

@@ -115,3 +115,15 @@ async fn a_typed_tell_lends_text_and_bytes_of_any_length() {
         assert!(is_equal, "{len}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_value_may_hand_over_its_items_when_it_is_serialized() {
+    struct Drained(Mutex<Vec<u32>>);
+    impl serde::Serialize for Drained {
+        fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            serializer.collect_seq(self.0.lock().unwrap().drain(..))
+        }
+    }
+    let tell = RemoteTell::typed("/t", "batch", &(0.5, Drained(vec![1, 2].into()))).unwrap();
+    assert_eq!(receive(tell, |tell| tell.decode()).await, Ok((0.5, vec![1, 2])));
+}

@@ -174,6 +174,7 @@ impl<'de> Decoder<'de> {
     /// Decodes the item whose `tag` was just consumed, whatever its type.
     #[inline(never)]
     fn any<V: Visitor<'de>>(&mut self, tag: Tag, visitor: V) -> Result<V::Value, Error> {
+        self.check_unbuffered::<V>()?;
         match tag {
             Tag::Some => return self.nested(|decoder| visitor.visit_some(decoder)),
             Tag::PackedArray => return self.bytes_as_array(None, visitor),

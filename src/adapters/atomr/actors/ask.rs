@@ -16,7 +16,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::sync::oneshot;
 use tokio::time::sleep_until;
 
-use super::handle::{ActorHandle, receiver};
+use super::handle::{ActorHandle, is_decoding, receiver};
 use super::incoming::{no_receiver, undecodable};
 use super::remote::{RemoteActor, encode};
 use super::{ASK_PATH, Inner, NO_REPLY, REPLY};
@@ -112,7 +112,8 @@ impl<R> ReplyTo<R> {
 
 impl<R> Drop for ReplyTo<R> {
     fn drop(&mut self) {
-        if !*self.is_spent.get_mut() {
+        // serde drops what it has decoded of a variant that does not fit, and tries the next one of an untagged enum.
+        if !*self.is_spent.get_mut() && !is_decoding() {
             self.refuse("the `ReplyTo` was dropped without a reply");
         }
     }

@@ -39,6 +39,11 @@ impl Inner {
     }
 }
 
+/// Whether this thread is decoding a message.
+pub(super) fn is_decoding() -> bool {
+    RECEIVER.try_with(|_| ()).is_ok()
+}
+
 /// The node for which a handle is being decoded.
 pub(super) fn receiver<E: Error>() -> Result<Arc<Inner>, E> {
     let outside =

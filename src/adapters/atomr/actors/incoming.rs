@@ -67,9 +67,7 @@ fn compare_types(own: &str, manifest: &str) -> Option<cbor::Sender> {
     if own == manifest {
         return Some(cbor::Sender::SameType);
     }
-    // Every named type has a module, and the manifest of an application's own tell need not.
-    let is_namesake = manifest.contains("::") && without_modules(own).eq(without_modules(manifest));
-    is_namesake.then_some(cbor::Sender::Namesake)
+    without_modules(own).eq(without_modules(manifest)).then_some(cbor::Sender::Namesake)
 }
 
 pub(super) fn no_receiver(text: String) -> Undelivered {
@@ -120,13 +118,7 @@ impl RemoteMessageSink for NoActorMessages {
         from: &Address,
         tell: RemoteTellRef<'_>,
     ) -> Result<(), Undelivered> {
-        if self
-            .actors
-            .manifests
-            .read()
-            .iter()
-            .any(|own| compare_types(own, tell.manifest).is_some())
-        {
+        if self.actors.manifests.read().contains(tell.manifest) {
             return Err(not_exposed(tell.target_path));
         }
         self.sink.deliver_or_return(from, tell)

@@ -2,6 +2,8 @@
 //!
 //! serde ignores unknown fields and fills in defaults, so it would make a value of almost anything.
 
+use std::any::type_name;
+
 use cbor4ii::core::major;
 
 use super::Decoder;
@@ -26,6 +28,24 @@ impl Decoder<'_> {
         }
         Err(Error::new(format_args!("it has none of the variants {variants:?}")))
     }
+
+    /// Refuses a visitor that only fills a buffer of serde, because what serde makes of that cannot be checked.
+    #[inline]
+    pub(super) fn check_unbuffered<V>(&self) -> Result<(), Error> {
+        if fills_buffer::<V>() && self.sender == Sender::Namesake {
+            return Err(Error::new(
+                "a flattened, tagged or untagged type cannot be told from an unrelated one",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// A constant after optimization.
+#[inline]
+fn fills_buffer<V>() -> bool {
+    let name = type_name::<V>();
+    name.starts_with("serde::") && name.contains("ContentVisitor")
 }
 
 #[cold]
