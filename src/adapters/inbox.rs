@@ -13,8 +13,8 @@ impl ClusterTransport {
     /// Prefer a [`GossipTopic`](crate::GossipTopic). A node has only one inbox for raw gossip, and a membership adapter needs
     /// that inbox for itself.
     ///
-    /// The node encodes each message again, to check that it has read what was sent. It reports one that differs as
-    /// [`FrameRefused`](crate::Event::FrameRefused). That happens if `G` has `#[serde(skip)]` on an earlier variant.
+    /// The node encodes each message again, and compares a checksum with the sender's. It reports a message that it would misread as
+    /// [`FrameRefused`](crate::Event::FrameRefused). That happens if the sender has another type, or if `G` skips an earlier variant.
     ///
     /// `inbox` is the sender of a tokio channel. If you need to know who sent each message, make the inbox with
     /// [`gossip_inbox`](crate::gossip_inbox) instead. The channel closes when the node has ended.

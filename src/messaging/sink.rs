@@ -211,18 +211,19 @@ impl<G> From<mpsc::UnboundedSender<G>> for GossipInbox<G> {
 /// A gossip inbox without its message type, because lanes carry bytes.
 pub(crate) trait GossipReceiver: Any + Send + Sync {
     /// Decodes one frame and puts it into the inbox. Waits while the inbox is full.
-    fn receive<'a>(&'a self, from: &'a Address, frame: &'a [u8]) -> Handover<'a>;
+    fn receive<'a>(&'a self, from: &'a Address, frame: &'a [u8], checksum: u64) -> Handover<'a>;
 }
 
 pub(crate) type Handover<'a> =
     std::pin::Pin<Box<dyn Future<Output = Result<(), FrameError>> + Send + 'a>>;
 
 impl<G: Serialize + DeserializeOwned + Send + 'static> GossipReceiver for GossipInbox<G> {
-    fn receive<'a>(&'a self, from: &'a Address, frame: &'a [u8]) -> Handover<'a> {
+    fn receive<'a>(&'a self, from: &'a Address, frame: &'a [u8], checksum: u64) -> Handover<'a> {
         Box::pin(async move {
             // Decoding runs the user's code on a worker thread. A panic in it must not end the lane.
-            let message = catch_unwind(AssertUnwindSafe(|| frame::decode_checked_gossip(frame)))
-                .unwrap_or_else(|_| Err(FrameError::Decode("the decoder panicked".into())))?;
+            let message =
+                catch_unwind(AssertUnwindSafe(|| frame::decode_checked_gossip(frame, checksum)))
+                    .unwrap_or_else(|_| Err(FrameError::Decode("the decoder panicked".into())))?;
             self.put(from, message).await;
             Ok(())
         })

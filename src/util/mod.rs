@@ -5,10 +5,12 @@
 //! * `sync` has locks that ignore poisoning.
 //! * `lists` prunes lists of weak references.
 //! * `backoff` spreads retries.
+//! * `hash` is the same in every build.
 //! * `text` escapes and truncates text.
 //! * `logging` serves programs that use `log`.
 
 pub(crate) mod backoff;
+pub(crate) mod hash;
 pub(crate) mod lists;
 pub(crate) mod logging;
 pub(crate) mod preemption;

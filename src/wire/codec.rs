@@ -6,23 +6,24 @@
 //! Decoding has a limit in bytes. Without it, ten bytes that claim to be a string of 64 TiB would abort the
 //! process on allocation. [`guard`] stops the attacks that a limit in bytes does not stop.
 
+use std::cell::Cell;
 use std::str::Utf8Error;
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::error::{DecodeError, EncodeError};
 use bytes::{BufMut, BytesMut};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::budget::Budget;
+use self::checksum::Summed;
 use self::guard::guarded;
 use crate::util::text::escape;
 use crate::wire::FrameError;
 use crate::wire::MAX_FRAME;
 
 mod budget;
+mod checksum;
 mod guard;
-mod skips;
 
 const ENCODE: Configuration = bincode::config::standard();
 const DECODE: Configuration<LittleEndian, Varint, Limit<DECODE_LIMIT>> =
@@ -44,8 +45,7 @@ pub(crate) fn encode<T: Serialize + ?Sized>(
     buf: &mut BytesMut,
 ) -> Result<(), FrameError> {
     let mut appender = Appender { buf, len: 0 };
-    let encoded =
-        bincode::serde::encode_into_writer(skips::Watched(value, ""), &mut appender, ENCODE);
+    let encoded = bincode::serde::encode_into_writer(value, &mut appender, ENCODE);
     encoded.map(drop).map_err(|e| match e {
         EncodeError::UnexpectedEnd => FrameError::TooLarge { len: appender.len, max: MAX_FRAME },
         EncodeError::Serde(_) => FrameError::Encode(format!(
@@ -70,41 +70,27 @@ pub(crate) fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, Fr
     }
 }
 
-/// Fails unless `value`, which was decoded from `bytes`, has that encoding itself.
-///
-/// serde counts a skipped variant when it encodes, and not when it decodes, so each later variant is read as its successor. A field
-/// that is skipped in one direction shifts its neighbours. The sender can see neither.
-pub(crate) fn check_round_trip<T: Serialize + DeserializeOwned>(
+/// Like [`encode`], for a type of the application. Returns the value's [`checksum`].
+pub(crate) fn encode_summed<T: Serialize + ?Sized>(
     value: &T,
-    bytes: &[u8],
-) -> Result<(), FrameError> {
-    let encoded = |value: &T| {
-        let mut buf = BytesMut::with_capacity(bytes.len());
-        encode(value, &mut buf).ok().map(|()| buf)
-    };
-    let is_permutation = |other: &[u8]| histogram(other) == histogram(bytes);
-    // The entries of a hash map may be in another order. Shifted fields may look like that once, but shift again.
-    let is_stable = |again: &[u8]| {
-        decode(again)
-            .ok()
-            .and_then(|value| encoded(&value))
-            .is_some_and(|third| is_permutation(&third))
-    };
-    if encoded(value)
-        .is_some_and(|again| again == bytes || is_permutation(&again) && is_stable(&again))
-    {
-        return Ok(());
-    }
-    let name = std::any::type_name::<T>();
-    Err(FrameError::Decode(format!(
-        "`{name}` would be misread, as when it skips a variant or a field: {USE_A_TOPIC}"
-    )))
+    buf: &mut BytesMut,
+) -> Result<u64, FrameError> {
+    let sum = Cell::new(0);
+    encode(&Summed::new(value, &sum), buf)?;
+    Ok(sum.get())
 }
 
-fn histogram(bytes: &[u8]) -> [u32; 256] {
-    let mut counts = [0; 256];
-    bytes.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
-    counts
+/// Fails unless `value`, which has just been decoded, has the checksum of the value that was sent.
+pub(crate) fn verify<T: Serialize>(value: &T, checksum: u64) -> Result<(), FrameError> {
+    if encode_summed(value, &mut BytesMut::new()) == Ok(checksum) {
+        return Ok(());
+    }
+    let cause = match checksum {
+        0 => "its sender has another type, or an older release",
+        _ => "its sender has another type, or it skips a variant or a field",
+    };
+    let name = std::any::type_name::<T>();
+    Err(FrameError::Decode(format!("`{name}` would be misread, because {cause}: {USE_A_TOPIC}")))
 }
 
 /// Puts bincode's error into words. Its own text is Rust code, such as `OtherString("...")`.

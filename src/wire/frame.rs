@@ -28,6 +28,8 @@ pub(crate) const PIECE: usize = CHUNK + CHUNK / 4;
 
 const TAG_GOSSIP: u32 = 0;
 const TAG_TELL: u32 = 1;
+/// The greatest tag of one byte, far from those that atomr may add.
+const TAG_CHECKSUM: u8 = 250;
 
 /// A frame that owns its content. `G` is the cluster's gossip type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +48,7 @@ impl<G: Serialize> ClusterFrame<G> {
     pub fn encode(&self) -> Result<Bytes, FrameError> {
         let mut buf = BytesMut::new();
         match self {
-            Self::Gossip(gossip) => encode_gossip(gossip, &mut buf)?,
+            Self::Gossip(gossip) => _ = encode_gossip(gossip, &mut buf)?,
             Self::RemoteTell(tell) => {
                 let tell = tell.borrowed();
                 encode_tell(&tell, check_len(tell.encoded_len())?, &mut buf);
@@ -239,15 +241,44 @@ pub(crate) fn encode_tell(tell: &RemoteTellRef<'_>, len: u32, buf: &mut BytesMut
 /// A tell's tag as bincode writes it.
 pub(super) const TELL_BYTE: u8 = TAG_TELL as u8;
 
-/// Appends a gossip frame, prefix included.
-pub(crate) fn encode_gossip<G: Serialize + ?Sized>(
-    gossip: &G,
-    buf: &mut BytesMut,
-) -> Result<(), FrameError> {
+/// Appends a gossip frame, prefix included, and returns the checksum of `gossip`.
+fn encode_gossip<G: Serialize + ?Sized>(gossip: &G, buf: &mut BytesMut) -> Result<u64, FrameError> {
+    let mut checksum = 0;
     encode_prefixed(buf, |buf| {
         codec::encode(&TAG_GOSSIP, buf)?;
-        codec::encode(gossip, buf)
-    })
+        match is_atomr_pdu::<G>() {
+            true => codec::encode(gossip, buf),
+            false => codec::encode_summed(gossip, buf).map(|sum| checksum = sum),
+        }
+    })?;
+    Ok(checksum)
+}
+
+/// atomr fixes this type, so it has no checksum. A node may use it without the feature `atomr`.
+fn is_atomr_pdu<G: ?Sized>() -> bool {
+    let name = std::any::type_name::<G>().trim_start_matches('&');
+    name.starts_with("atomr_cluster::") && name.ends_with("::GossipPdu")
+}
+
+/// What the lane carries for raw gossip: its frame, after one with its checksum unless that is 0.
+pub(crate) fn gossip_frames<G: Serialize + ?Sized>(gossip: &G) -> Result<Bytes, FrameError> {
+    const HEAD: usize = PREFIX + 1 + size_of::<u64>();
+    let mut buf = BytesMut::zeroed(HEAD);
+    match encode_gossip(gossip, &mut buf)? {
+        0 => buf.advance(HEAD),
+        checksum => {
+            let mut head = &mut buf[..HEAD];
+            head.put_u32((HEAD - PREFIX) as u32);
+            head.put_u8(TAG_CHECKSUM);
+            head.put_u64(checksum);
+        }
+    }
+    Ok(buf.freeze())
+}
+
+/// The checksum of the next gossip frame, if this frame of the gossip lane has it.
+pub(crate) fn gossip_checksum(frame: &[u8]) -> Option<u64> {
+    frame.strip_prefix(&[TAG_CHECKSUM])?.try_into().ok().map(u64::from_be_bytes)
 }
 
 /// Decodes the frames of a tell lane, without their length prefixes. The tells borrow from the frames.
@@ -302,12 +333,14 @@ pub(crate) fn decode_gossip<G: serde::de::DeserializeOwned>(frame: &[u8]) -> Res
 }
 
 /// The same for a type of the application, which bincode may misread.
-pub(crate) fn decode_checked_gossip<G>(frame: &[u8]) -> Result<G, FrameError>
+pub(crate) fn decode_checked_gossip<G>(frame: &[u8], checksum: u64) -> Result<G, FrameError>
 where
     G: Serialize + serde::de::DeserializeOwned,
 {
     let gossip = decode_gossip(frame)?;
-    codec::check_round_trip(&gossip, codec::split_tag(frame)?.1)?;
+    if !is_atomr_pdu::<G>() {
+        codec::verify(&gossip, checksum)?;
+    }
     Ok(gossip)
 }
 
@@ -377,6 +410,15 @@ pub(crate) fn next_frame<'a>(run: &mut &'a [u8]) -> Option<&'a [u8]> {
 mod tests {
     use super::*;
     use crate::error::{BudgetScope, SendError};
+
+    #[test]
+    fn checksum_is_that_of_the_specification() {
+        let frames = gossip_frames(&(7_u8, "up")).unwrap();
+        let mut rest = &frames[..];
+        assert_eq!(next_frame(&mut rest).and_then(gossip_checksum), Some(0x6c97_862c_67f5_041e));
+        assert_eq!(rest, b"\0\0\0\x05\0\x07\x02up");
+        assert_eq!(&gossip_frames("up").unwrap()[..], b"\0\0\0\x04\0\x02up");
+    }
 
     #[test]
     fn debug_output_leaves_the_payload_out() {

@@ -68,19 +68,19 @@ types! {
     }
 }
 
-mod old {
+pub(crate) mod old {
     types! {
-        pub(super) enum Order { Buy(u64), Sell(u64), Hold }
-        pub(super) struct Range { pub(super) from: u32, pub(super) to: u32 }
-        pub(super) struct Job { pub(super) id: u64 }
+        pub(crate) enum Order { Buy(u64), Sell(u64), Hold }
+        pub(crate) struct Range { pub(crate) from: u32, pub(crate) to: u32 }
+        pub(crate) struct Job { pub(crate) id: u64 }
     }
 }
 
-mod new {
+pub(crate) mod new {
     types! {
-        pub(super) enum Order { Buy(u64), Cancel(u64), Sell(u64) }
-        pub(super) struct Range { pub(super) to: i64, pub(super) from: i64 }
-        pub(super) struct Job { pub(super) id: u64, #[serde(default)] pub(super) retries: u8 }
+        pub(crate) enum Order { Buy(u64), Cancel(u64), Sell(u64) }
+        pub(crate) struct Range { pub(crate) to: i64, pub(crate) from: i64 }
+        pub(crate) struct Job { pub(crate) id: u64, #[serde(default)] pub(crate) retries: u8 }
     }
 }
 

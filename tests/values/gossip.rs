@@ -6,7 +6,7 @@ use cluster_quic::Event;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::unbounded_channel;
 
-use crate::cases::{Account, Interface, Layout, Value, assert_reported, count_arrivals};
+use crate::cases::{Account, Interface, Layout, Value, assert_reported, count_arrivals, new, old};
 use crate::{pair, text};
 
 struct RawGossip;
@@ -56,6 +56,34 @@ async fn fields_that_are_skipped_in_one_direction_are_reported() {
         RawGossip::carry::<_, Load>(Load { cached: 0, errors: 0, derived: 9 }).await,
         "would be misread",
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn changed_variants_are_reported() {
+    assert_eq!(RawGossip::carry(old::Order::Buy(7)).await, Ok(new::Order::Buy(7)));
+    assert_reported(RawGossip::carry::<_, new::Order>(old::Order::Sell(7)).await, "another type");
+    assert_reported(RawGossip::carry::<_, old::Order>(new::Order::Cancel(7)).await, "another type");
+}
+
+#[tokio::test(start_paused = true)]
+async fn changed_fields_are_reported() {
+    let range = old::Range { from: 1, to: 8 };
+    assert_reported(RawGossip::carry::<_, new::Range>(range).await, "another type");
+    assert_reported(RawGossip::carry::<u32, i64>(7).await, "another type");
+    assert_reported(RawGossip::carry::<i64, u32>(7).await, "another type");
+    assert_reported(RawGossip::carry::<(u8, u8), (u8, i8)>((1, 200)).await, "another type");
+    assert_eq!(RawGossip::carry::<(u32, i16), (u64, i64)>((300, -4)).await, Ok((300, -4)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn swaps_in_a_list_do_not_cancel_out() {
+    #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+    struct Range {
+        to: u32,
+        from: u32,
+    }
+    let ranges = vec![old::Range { from: 1, to: 2 }, old::Range { from: 2, to: 1 }];
+    assert_reported(RawGossip::carry::<_, Vec<Range>>(ranges).await, "another type");
 }
 
 #[tokio::test(start_paused = true)]

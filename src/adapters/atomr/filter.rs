@@ -154,7 +154,7 @@ impl Filter {
 }
 
 impl GossipReceiver for Filter {
-    fn receive<'a>(&'a self, from: &'a Address, frame: &'a [u8]) -> Handover<'a> {
+    fn receive<'a>(&'a self, from: &'a Address, frame: &'a [u8], _checksum: u64) -> Handover<'a> {
         Box::pin(async move {
             let mut pdu = frame::decode_gossip(frame)?;
             self.on_receive(from, &mut pdu);

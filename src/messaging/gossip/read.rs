@@ -21,7 +21,7 @@ use crate::peer::{Peer, PeerCore};
 use crate::util::sync::Mutex;
 use crate::util::text::escape_truncated;
 use crate::wire::context::Values;
-use crate::wire::frame::{FrameError, RemoteTellRef, next_frame, topic_message};
+use crate::wire::frame::{FrameError, RemoteTellRef, gossip_checksum, next_frame, topic_message};
 use crate::wire::lane::Lane;
 use crate::wire::typed::split_context;
 
@@ -31,7 +31,8 @@ const OVERHEAD: usize = 48;
 /// The latest frames that wait for the inbox.
 #[derive(Default)]
 struct Backlog {
-    frames: VecDeque<Vec<u8>>,
+    /// Each with its checksum.
+    frames: VecDeque<(Vec<u8>, u64)>,
     held: usize,
 }
 
@@ -42,21 +43,21 @@ impl Backlog {
     }
 
     /// Returns how many older frames it has displaced.
-    fn push(&mut self, frame: &[u8], budget: usize) -> u64 {
+    fn push(&mut self, frame: &[u8], checksum: u64, budget: usize) -> u64 {
         let mut displaced = 0;
         while !self.has_capacity(frame, budget) {
             self.pop();
             displaced += 1;
         }
         self.held += frame.len() + OVERHEAD;
-        self.frames.push_back(frame.to_vec());
+        self.frames.push_back((frame.to_vec(), checksum));
         displaced
     }
 
-    fn pop(&mut self) -> Option<Vec<u8>> {
-        let frame = self.frames.pop_front()?;
+    fn pop(&mut self) -> Option<(Vec<u8>, u64)> {
+        let (frame, checksum) = self.frames.pop_front()?;
         self.held -= frame.len() + OVERHEAD;
-        Some(frame)
+        Some((frame, checksum))
     }
 }
 
@@ -81,24 +82,30 @@ pub(crate) async fn read<L: BackendLink>(
     let (pushed, mut waiting) = mpsc::channel(1);
     let reading = async {
         let (pushed, from) = (pushed, negotiated.sender().for_handler());
+        let mut announced = 0;
         while let Some(run) = intake.run().await? {
+            let mut messages = run.frames;
             for piece in &run.pieces {
                 let mut rest = &piece[..];
                 while let Some(frame) = next_frame(&mut rest) {
-                    if let Some(message) = topic_message(frame) {
+                    let checksum = std::mem::take(&mut announced);
+                    if let Some(next) = gossip_checksum(frame) {
+                        announced = next;
+                        messages -= 1;
+                    } else if let Some(message) = topic_message(frame) {
                         report(peer, take_topic(pipeline, handlers, &from, &message));
-                    } else if !deliver_unless_topics(peer, handlers, frame).await {
+                    } else if !deliver_unless_topics(peer, handlers, frame, checksum).await {
                         if !backlog().has_capacity(frame, budget) {
                             // The inbox may have capacity.
                             yield_now().await;
                         }
-                        let displaced = backlog().push(frame, budget);
+                        let displaced = backlog().push(frame, checksum, budget);
                         inbound.gossip_displaced.fetch_add(displaced, Ordering::Relaxed);
                         let _ = pushed.try_send(());
                     }
                 }
             }
-            inbound.gossip_received.fetch_add(run.frames, Ordering::Relaxed);
+            inbound.gossip_received.fetch_add(messages, Ordering::Relaxed);
             // Gossip that cannot be decoded waits for nothing, so let other tasks run now and then.
             coop::consume_budget().await;
         }
@@ -107,8 +114,8 @@ pub(crate) async fn read<L: BackendLink>(
     let delivering = async {
         let pop = || backlog().pop();
         while waiting.recv().await.is_some() {
-            while let Some(frame) = pop() {
-                deliver(peer, handlers, &frame).await;
+            while let Some((frame, checksum)) = pop() {
+                deliver(peer, handlers, &frame, checksum).await;
             }
         }
         Ok(())
@@ -143,20 +150,25 @@ fn take_topic(
 }
 
 /// Returns `false`, and has not delivered `frame`, as soon as the node serves a topic.
-async fn deliver_unless_topics(peer: &PeerCore, handlers: &GossipHandlers, frame: &[u8]) -> bool {
+async fn deliver_unless_topics(
+    peer: &PeerCore,
+    handlers: &GossipHandlers,
+    frame: &[u8],
+    checksum: u64,
+) -> bool {
     let has_topics = &handlers.has_topics;
     !has_topics.initialized()
         && tokio::select! {
             biased;
-            () = deliver(peer, handlers, frame) => true,
+            () = deliver(peer, handlers, frame, checksum) => true,
             _ = has_topics.wait() => false,
         }
 }
 
-async fn deliver(peer: &PeerCore, handlers: &GossipHandlers, frame: &[u8]) {
+async fn deliver(peer: &PeerCore, handlers: &GossipHandlers, frame: &[u8], checksum: u64) {
     handlers.has_inbox.wait().await;
     match handlers.inbox.get() {
-        Some(inbox) => report(peer, inbox.receive(peer.public_address(), frame).await),
+        Some(inbox) => report(peer, inbox.receive(peer.public_address(), frame, checksum).await),
         None if peer.inbound.is_over() => {}
         None => report(peer, Err(FrameError::Decode("the gossip inbox was removed".into()))),
     }

@@ -17,8 +17,9 @@ impl Peer {
     /// Queues a raw gossip message. Never blocks or waits. If the gossip queue is full, its oldest messages are dropped.
     ///
     /// Prefer a [`GossipTopic`](crate::GossipTopic). Raw gossip has atomr's encoding, bincode, which names no field and no variant.
-    /// So all nodes need the same type, and that can only gain variants at its end. A value that flattens a field, or omits one
-    /// with `skip_serializing_if`, is an error. And a node has one type for all raw gossip, so you cannot use it alongside a membership adapter.
+    /// So all nodes need the same type, which can only gain variants at its end: the receiver refuses what it would misread. A value that
+    /// flattens a field, or omits one with `skip_serializing_if`, is an error.
+    /// And a node has one type for all raw gossip, so you cannot use it alongside a membership adapter.
     ///
     /// While the peer is unreachable, a message stays queued for up to [`retention`](crate::ConfigBuilder::retention), and may
     /// reach the peer after a restart. So put a timestamp into messages that can become stale.

@@ -56,9 +56,7 @@ impl GossipQueue {
     /// and waits alone.
     pub(crate) fn push<G: Serialize + ?Sized>(&self, gossip: &G) -> Result<Wake, Refused> {
         // Encoding runs the user's code, so it happens before the lock is taken.
-        let mut buf = BytesMut::new();
-        frame::encode_gossip(gossip, &mut buf).map_err(Refused::Frame)?;
-        self.push_frame(None, buf.freeze())
+        self.push_frame(None, frame::gossip_frames(gossip).map_err(Refused::Frame)?)
     }
 
     pub(crate) fn push_topic(

@@ -62,7 +62,8 @@ fn a_later_version_and_this_one_use_what_both_know() {
         let record = Record { from: 1, incarnation: 5, target: 0, number: 0 };
         let tells = [&unknown[..], &raw::tell_frame(tell(record, 32))].concat();
         raw::write(&connection, &raw::stream(TELL, &tells)).await;
-        let gossip = [&unknown[..], &framed(&[0, 5, 1, 0, 0])].concat();
+        let checksum = framed(&[&[250][..], &0x15bd_ac4e_65df_45c9_u64.to_be_bytes()].concat());
+        let gossip = [&unknown[..], &checksum, &framed(&[0, 5, 1, 0, 0])].concat();
         raw::write(&connection, &raw::stream(GOSSIP, &gossip)).await;
         let stats = |world: &CheckedCluster| world.nodes[0].life().stats(1);
         let arrived = |world: &CheckedCluster| {
