@@ -105,7 +105,7 @@ async fn demo(members: &mut HashMap<String, Child>) -> Result {
     for child in members.values_mut() {
         child.stdin.as_mut().ok_or("no pipe")?.write_all(seeds.as_bytes()).await?;
     }
-    say("three processes have started; the one with the lowest port founds the cluster after 5 s");
+    say("three processes have started; they found the cluster after 5 s");
 
     // Shows the next response, and returns its client and its server.
     let mut response = async || -> Result<(String, String)> {

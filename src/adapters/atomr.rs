@@ -42,7 +42,7 @@ mod tests;
 pub mod upgrade;
 
 pub use actors::{ActorHandle, Ask, RemoteActors, ReplyTo, SelectionError, remote_sender};
-pub use cluster::{Cluster, ClusterBuilder, LeaveError, Removal, StartError};
+pub use cluster::{Cluster, ClusterBuilder, LeaveError, NotJoined, Removal, StartError};
 
 impl From<&Address> for AtomrAddress {
     fn from(address: &Address) -> Self {
@@ -206,6 +206,9 @@ pub async fn join_through(
         return Err(JoinError::Own { address: own });
     }
     let was_up = AtomicBool::new(false);
+    let refusals =
+        || daemon.snapshot().version.versions.get(&notices::refusal_key(seed, &own)).copied();
+    let refused_before = refusals();
     daemon.join(Member::new(own.clone(), roles.clone()));
     // A round marks it `Up`. Until then, a member that still gossips to this port would learn the entry as `Joining`, and send it back.
     daemon.tick();
@@ -233,6 +236,9 @@ pub async fn join_through(
             GossipTransport::send(transport, seed, envelope);
             let mut asked: Option<Instant> = None;
             while heard() <= last {
+                if refusals() > refused_before {
+                    return Err(JoinError::Refused { seed: seed.clone() });
+                }
                 if asked.is_none_or(|at| at.elapsed() >= ASK_AGAIN) {
                     let version = daemon.snapshot().version;
                     let status = GossipPdu::Status { from: from.clone(), version };
@@ -243,11 +249,12 @@ pub async fn join_through(
             }
             last = heard();
         }
+        Ok(())
     };
     timeout(within, introductions).await.map_err(|_| match was_up.load(Ordering::Relaxed) {
         true => JoinError::SeedSilent { seed: seed.clone(), within },
         false => JoinError::NotUp { within },
-    })
+    })?
 }
 
 /// How long to wait for the seed's answer before asking again.
@@ -271,6 +278,15 @@ pub enum JoinError {
         /// How long the call waited.
         within: Duration,
     },
+    /// The seed runs a [`Cluster`], which has no daemons as members.
+    #[error(
+        "seed {seed} refuses this node: it runs `atomr::Cluster`, which atomr's daemon cannot join"
+    )]
+    #[non_exhaustive]
+    Refused {
+        /// The seed.
+        seed: AtomrAddress,
+    },
     /// No gossip from the seed arrived in time.
     #[error("no gossip from seed {seed} within {within:?}")]
     #[non_exhaustive]
@@ -293,8 +309,8 @@ pub enum JoinError {
 /// Gossip from another node can bring a downed member back. If that happens within 5 s, the task downs the member again at
 /// once. If it happens later, the task waits for `after` again, because the node may have restarted.
 ///
-/// The task decides by this node's view alone, so in a network partition each side downs the other. [`Cluster`] keeps only one
-/// side. Choose `after` well above both the idle timeout and the time that a restart takes.
+/// The task downs members only while this node reaches more than half of all members, so only one side of a partition does. In a
+/// cluster of two, nobody is downed: use a [`Cluster`] there. Choose `after` well above both the idle timeout and the time that a restart takes.
 ///
 /// The task ends with the daemon, with the transport, or when you abort the handle. Call within a tokio runtime.
 pub fn down_lost_members(
@@ -337,12 +353,14 @@ async fn watch(
         lost.retain(|member, lost| {
             lost_member(&transport, member).is_some() && (lost.down.is_none() || settling(lost))
         });
+        let unreachable = members.iter().filter(|it| lost_member(&transport, it).is_some()).count();
+        let has_majority = 2 * unreachable < members.len();
         for member in members {
             let Some(peer) = lost_member(&transport, &member) else { continue };
             let handle = || transport.peer(&peer.address).ok();
             let new = || Lost { _peer: handle(), since: Instant::now(), down: None };
             let lost = lost.entry(member.clone()).or_insert_with(new);
-            if lost.since.elapsed() < after {
+            if lost.since.elapsed() < after || !has_majority {
                 continue;
             }
             if lost.down.is_none() {

@@ -239,6 +239,11 @@ impl Backend for InProcessBackend {
         }
     }
 
+    #[cfg(feature = "atomr")]
+    fn is_absent(&self, record: &Address) -> bool {
+        !self.network.lock().nodes.contains_key(record)
+    }
+
     async fn accept(&self) -> Option<InProcessLink> {
         self.incoming.lock().await.recv().await
     }

@@ -52,6 +52,12 @@ pub(crate) trait Backend: Send + Sync + 'static {
         std::future::ready(Ok(vec![seed.clone()]))
     }
 
+    /// Whether the network is one for tests, and has no node at `record`. A real network cannot tell.
+    #[cfg(feature = "atomr")]
+    fn is_absent(&self, _record: &Address) -> bool {
+        false
+    }
+
     /// A recently opened port other than the `used` ones, so that a load balancer sees a new flow. `None` if the node can have none.
     fn spare_port(&self, _used: &[LocalPort]) -> Option<LocalPort> {
         None

@@ -333,6 +333,14 @@ impl Backend for QuicBackend {
         Ok(self.common.resolve(seed).await?.into_iter().filter_map(record).collect())
     }
 
+    #[cfg(feature = "atomr")]
+    fn is_absent(&self, record: &Address) -> bool {
+        let (Some(hosts), Ok(ip)) = (&self.common.config.hosts, record.host().parse()) else {
+            return false;
+        };
+        !(hosts.is_bound)(SocketAddr::new(ip, record.port()))
+    }
+
     fn spare_port(&self, used: &[LocalPort]) -> Option<LocalPort> {
         let ports = self.common.ports.upgrade().filter(|_| self.common.config.tcp != Tcp::Only)?;
         let used = Vec::from_iter(used.iter().filter_map(|port| Port::of(port).spare().cloned()));

@@ -1,7 +1,8 @@
 //! What a network for tests puts in place of the wall clock and DNS, so that a run can be repeated.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -30,27 +31,68 @@ impl Incarnations {
     }
 }
 
-/// The host names of a simulation. Clones share them.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Hosts(Arc<Mutex<BTreeMap<String, Records>>>);
+/// The hosts of a simulation, as one node sees them. Clones share them.
+#[derive(Clone)]
+pub(crate) struct Hosts {
+    names: Arc<Mutex<Names>>,
+    /// The host whose resolver this is.
+    viewer: Option<String>,
+    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
+    pub(crate) is_bound: Arc<dyn Fn(SocketAddr) -> bool + Send + Sync>,
+}
+
+impl fmt::Debug for Hosts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Hosts").finish_non_exhaustive()
+    }
+}
+
+#[derive(Default)]
+struct Names {
+    records: BTreeMap<String, Records>,
+    /// What one host's resolver returns for a name instead.
+    overrides: BTreeMap<(String, String), Records>,
+}
 
 /// The addresses of a name; `None` during an outage.
 type Records = Option<Vec<IpAddr>>;
 
 impl Hosts {
+    #[cfg(feature = "simulation")]
+    pub(crate) fn new(is_bound: impl Fn(SocketAddr) -> bool + Send + Sync + 'static) -> Self {
+        Self { names: Arc::default(), viewer: None, is_bound: Arc::new(is_bound) }
+    }
+
+    #[cfg(feature = "simulation")]
+    pub(crate) fn seen_from(&self, host: &str) -> Self {
+        Self { viewer: Some(host.into()), ..self.clone() }
+    }
+
     pub(crate) fn resolve(&self, name: &str) -> Records {
-        self.0.lock().get(name).cloned().unwrap_or(Some(Vec::new()))
+        let names = self.names.lock();
+        let own = self.viewer.clone().and_then(|host| names.overrides.get(&(host, name.into())));
+        own.or(names.records.get(name)).cloned().unwrap_or(Some(Vec::new()))
+    }
+
+    /// `None` ends the override.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn set_for(&self, host: &str, name: &str, records: Option<Records>) {
+        let (overrides, key) = (&mut self.names.lock().overrides, (host.into(), name.into()));
+        match records {
+            Some(records) => overrides.insert(key, records),
+            None => overrides.remove(&key),
+        };
     }
 
     #[cfg(feature = "simulation")]
     pub(crate) fn set(&self, name: &str, records: Records) {
-        self.0.lock().insert(name.into(), records);
+        self.names.lock().records.insert(name.into(), records);
     }
 
     /// `new` gets the number of known names.
     #[cfg(feature = "simulation")]
     pub(crate) fn get_or_insert(&self, name: &str, new: impl FnOnce(usize) -> IpAddr) -> IpAddr {
-        let mut hosts = self.0.lock();
+        let hosts = &mut self.names.lock().records;
         let known = hosts.len();
         let records = hosts.entry(name.into()).or_default().get_or_insert_default();
         if records.is_empty() {

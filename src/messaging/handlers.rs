@@ -14,7 +14,7 @@ use crate::messaging::rpc::typed_stream::TypedStreamHandler;
 use crate::messaging::tell::routes::Routes;
 use crate::payload::cbor;
 use crate::peer::pipeline::Pipeline;
-use crate::peer::pipeline::table::{Entry, RequestKind, Table};
+use crate::peer::pipeline::table::{Entry, Registration, RequestKind, Table};
 use crate::wire::call::{LIST, response};
 
 pub(crate) struct Handlers {
@@ -82,8 +82,14 @@ impl Handlers {
         !self.calls.is_empty() || !self.grpc.calls.is_empty()
     }
 
-    fn served(&self) -> Vec<Served> {
-        let by_kind = [
+    /// All handlers that the application has set.
+    #[cfg(feature = "atomr")]
+    pub(crate) fn registrations(&self) -> Vec<Registration> {
+        self.by_kind().into_iter().flat_map(|(_, all)| all).collect()
+    }
+
+    fn by_kind(&self) -> [(&'static str, Vec<Registration>); 7] {
+        [
             ("call", self.calls.registrations()),
             ("feed", self.feeds.registrations()),
             ("typed_stream", self.typed_streams.registrations()),
@@ -91,7 +97,11 @@ impl Handlers {
             ("grpc", self.grpc.calls.registrations()),
             ("tell", self.tells.registrations()),
             ("gossip", self.gossip.topics.registrations()),
-        ];
+        ]
+    }
+
+    fn served(&self) -> Vec<Served> {
+        let by_kind = self.by_kind();
         let all = by_kind.iter().flat_map(|(kind, all)| all.iter().map(move |one| (*kind, one)));
         all.map(|(kind, one)| Served { kind: kind.into(), name: one.name().map(Into::into) })
             .collect()

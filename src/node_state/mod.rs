@@ -87,6 +87,8 @@ pub(crate) struct NodeState {
     pub(crate) context: Arc<NodeContext>,
     /// If this is a hidden node: the one whose messages to itself it carries.
     pub(crate) parent: Option<Arc<NodeState>>,
+    /// A shutdown waits for the tasks with a receiver, which have to queue their last gossip.
+    pub(crate) last_gossip: watch::Sender<()>,
     started: tokio::time::Instant,
     /// How many random number generators it has made.
     generators: AtomicU64,
@@ -123,6 +125,7 @@ impl NodeState {
             log: Mutex::new(LogLimit::new(LOG_BURST, LOG_REFILL)),
             log_of_routes: Mutex::new(LogLimit::new(1, Duration::from_secs(60))),
             log_of_blocking: Mutex::new(LogLimit::new(1, Duration::from_secs(60))),
+            last_gossip: watch::Sender::default(),
             started: tokio::time::Instant::now(),
             generators: AtomicU64::new(0),
             address,

@@ -43,10 +43,14 @@ impl PeerCore {
 
     /// Sends the context if tells are unacknowledged, because they may wait for their handler at the peer.
     pub(crate) fn send_context_for_pending_tells(&self) {
-        let version = self.node.context.version();
-        if version > 0 && !self.is_settled() {
-            self.require_context(version);
+        if !self.is_settled() {
+            self.send_context();
         }
+    }
+
+    /// Sends the context over the present connection, unless the peer has it.
+    pub(crate) fn send_context(&self) {
+        self.require_context(self.node.context.version());
     }
 
     /// Sends the context, and waits until the peer has it. A request that left earlier could overtake it.

@@ -236,18 +236,18 @@ impl Peer {
         self.0.wake.notify_one();
     }
 
-    /// Refuses this `incarnation` of the peer and all earlier ones, so that the peer must restart to connect again. Use it for
+    /// Refuses this `incarnation` of the peer and the earlier ones that this node has met, so that the peer must restart to connect again. Use it for
     /// a member that the cluster has declared down. Pass the incarnation that was declared down, because the peer may have
     /// restarted since, and its new process is healthy.
     ///
     /// The node closes the association, and reports pending tells as lost
     /// ([`LostReason::Quarantined`](crate::LostReason::Quarantined)). It refuses tells to the peer, and connections with it,
-    /// until the peer has a later incarnation. It still accepts gossip for the peer, because sending gossip makes the node dial
-    /// and so discover a later incarnation. Tells that were already received from the peer are still handled.
+    /// until the peer has restarted. It still accepts gossip for the peer, because sending gossip makes the node dial
+    /// and so discover the restart. Tells that were already received from the peer are still handled.
     ///
     /// A later incarnation is not affected, even if this node is already connected to it. An `incarnation` that this node has
-    /// not met yet is refused when it connects. If the peer restarts with its clock set back, its new incarnation may be an
-    /// earlier one, and is then refused too.
+    /// not met yet is refused when it connects. If the peer restarts with its clock set back, its new incarnation may be a
+    /// lower one. The node admits that after some seconds, as it does without a quarantine.
     ///
     /// Tells are refused as soon as this method returns. The other effects follow immediately afterwards, and
     /// [`Event::PeerQuarantined`](crate::Event::PeerQuarantined) reports them. The node remembers the quarantine even after it

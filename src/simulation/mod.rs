@@ -141,7 +141,8 @@ impl Simulation {
     }
 
     fn on(seed: u64, network: Network) -> Self {
-        let (hosts, nodes) = Default::default();
+        let sockets = network.clone();
+        let (hosts, nodes) = (Hosts::new(move |at| sockets.is_bound(at)), Mutex::default());
         Self(Arc::new(Shared {
             seed,
             network,
@@ -172,7 +173,7 @@ impl Simulation {
         let identity = self.identity(address.host(), socket.ip())?;
         config.advertise_host = Some(address.host().into());
         config.runtime = Runtime::Simulated;
-        config.hosts = Some(self.0.hosts.clone());
+        config.hosts = Some(self.0.hosts.seen_from(address.host()));
         self.bind_socket(config, socket, &identity)
     }
 

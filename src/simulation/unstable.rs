@@ -44,6 +44,11 @@ impl Simulation {
         self.0.hosts.set(name, records);
     }
 
+    /// Like [`set_records`](Self::set_records), for the resolver of one host. `None` makes that agree with the others again.
+    pub fn set_records_for(&self, host: &str, name: &str, records: Option<Option<Vec<IpAddr>>>) {
+        self.0.hosts.set_for(host, name, records);
+    }
+
     /// The sockets and pipes.
     pub fn network(&self) -> &Network {
         &self.0.network

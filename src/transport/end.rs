@@ -211,6 +211,7 @@ async fn end(node: Arc<NodeState>, open: Open, deadline: Instant) {
     };
     let _ = timeout_at(soon, explained(&peers, drained)).await;
     let said = async {
+        node.last_gossip.closed().await;
         for peer in &peers {
             peer.0.dialled_for_goodbye(LINGER).await;
         }

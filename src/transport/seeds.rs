@@ -24,6 +24,11 @@ use lost::LostMembers;
 
 mod findings;
 mod lost;
+#[cfg(feature = "atomr")]
+mod occupants;
+
+#[cfg(feature = "atomr")]
+pub(crate) use occupants::Occupant;
 
 /// How often an absent seed is tried, and a name is resolved that leads to no member.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -85,6 +90,8 @@ pub struct Seeds {
     tasks: JoinSet<Done>,
     absent: VecDeque<Address>,
     began: Instant,
+    /// The records of this node's own name, if that is a seed. The node need not find itself there.
+    own_records: Vec<Address>,
 }
 
 /// Something that is found out again and again.
@@ -93,8 +100,8 @@ struct Entry<T> {
     /// The next attempt. `None` while one is in flight.
     due: Option<Instant>,
     attempted: Instant,
-    /// The kind of the last attempt's error.
-    error: Option<&'static str>,
+    /// Of the last attempt.
+    error: Option<AssociationError>,
 }
 
 impl<T> Entry<T> {
@@ -117,8 +124,8 @@ impl<T> Entry<T> {
         let futile = error.is_some_and(AssociationError::is_misconfiguration);
         let retry_in = if futile { node.config.backoff_max } else { RETRY_INTERVAL };
         self.due = Some(Instant::now() + retry_in);
-        let before = std::mem::replace(&mut self.error, error.map(AssociationError::kind));
-        if let Some(error) = error.filter(|_| before != self.error).cloned() {
+        let before = std::mem::replace(&mut self.error, error.cloned()).map(|error| error.kind());
+        if let Some(error) = error.filter(|error| before != Some(error.kind())).cloned() {
             let now = Instant::now().into_std();
             let lacks_route = matches!(error, AssociationError::NoRoute(_));
             if (!lacks_route || node.log_of_routes.lock().line(now)) && node.may_log(now) {
@@ -151,6 +158,7 @@ impl Seeds {
             tasks: JoinSet::new(),
             absent: VecDeque::new(),
             began: Instant::now(),
+            own_records: Vec::new(),
         }
     }
 
@@ -273,7 +281,12 @@ impl Seeds {
         let Some(entry) = self.names.get_mut(name) else { return };
         let own = &self.registry.node.address;
         // Its own name need not resolve on the node itself.
-        let records = if name == own { Ok(vec![own.clone()]) } else { records };
+        let records = if name == own {
+            self.own_records = records.unwrap_or_default();
+            Ok(vec![own.clone()])
+        } else {
+            records
+        };
         entry.end(&self.registry, name, records.as_ref().err());
         entry.value = match records {
             Ok(records) => Some(records),
@@ -316,7 +329,7 @@ impl Seeds {
         let is_seed = names.clone().next().is_some();
         if !is_seed {
             // The absence of a lost member is no news.
-            entry.error = found.as_ref().err().map(AssociationError::kind);
+            entry.error = found.as_ref().err().cloned();
         }
         entry.end(&self.registry, record, found.as_ref().err());
         let Ok(mut found) = found else {

@@ -251,10 +251,10 @@ async fn messages_that_break_the_protocol() {
     let mut victim = Victim::new().await;
     let ack = |lane: u8, next: u64| framed(&encode((2_u32, lane, next)));
     let cases: [(&str, Vec<u8>); 4] = [
-        ("duplicate hello", control(&hello(200))),
-        ("what was never sent is acknowledged", ack(TELL, 1)),
-        ("a lane that does not exist is acknowledged", ack(TELL + 9, 1)),
-        ("gossip is acknowledged", ack(GOSSIP, 0)),
+        ("duplicate hello", control(&victim.addressed(&hello(200)))),
+        ("but only 0 were sent", ack(TELL, 1)),
+        ("the unused tell 9 lane", ack(TELL + 9, 1)),
+        ("the unused gossip lane", ack(GOSSIP, 0)),
     ];
     for (port, (what, bytes)) in (200..).zip(cases) {
         let connection = victim.connect().await;
@@ -262,6 +262,8 @@ async fn messages_that_break_the_protocol() {
         first.extend_from_slice(&bytes);
         send(&connection, CONTROL, &first).await;
         assert_eq!(closed(&connection).await.0, PROTOCOL, "{what}");
+        let reason = connection.close_reason().unwrap().to_string();
+        assert!(reason.contains(what), "{reason}");
     }
     // Two streams for one lane would undo its order.
     let connection = victim.accepted(&hello(300)).await;

@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use atomr_cluster::MemberStatus;
 use atomr_core::actor::ActorSystem;
 use cluster_quic::atomr::Cluster;
 use cluster_quic::{ClusterTransport, Config, DevCa};
 use kit::Folder;
-use tokio::time::{sleep, timeout};
 
-use super::{LIMIT, OLD, ReleaseProcess, in_each_mix_over};
+use super::{OLD, ReleaseProcess, in_each_mix_over};
 
 #[test]
 #[ignore = "run by .ci/mixed-versions"]
@@ -67,55 +65,23 @@ fn death_watch_survives_reconnects() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by .ci/mixed-versions"]
-async fn a_cluster_joins_daemons_admits_one_and_leaves() {
+async fn a_cluster_waits_beside_daemons_and_changes_nothing() {
     let certs = Folder::new();
     let identity = DevCa::load_or_create(&*certs).unwrap().identity(&["127.0.0.1"]).unwrap();
     let config = Config::builder("demo").bind(([127, 0, 0, 1], 0).into()).build().unwrap();
     let node = ClusterTransport::bind(config, &identity).unwrap();
     let own = node.address().to_string();
-    let [(seed, seed_address), (joiner, joiner_address)] = [(); 2].map(|()| {
-        let (daemon, address) = ReleaseProcess::start_over("daemon", OLD, &certs, "demo");
-        daemon.run(&own);
-        (daemon, address)
-    });
+    let (seed, seed_address) = ReleaseProcess::start_over("daemon", OLD, &certs, "demo");
+    seed.run(&own);
     seed.run("found");
 
     let system = ActorSystem::create("demo", Default::default()).await.unwrap();
-    let cluster = Cluster::builder(&system, &node).lease(Duration::from_secs(4));
-    let cluster = cluster.join([&seed_address]).unwrap();
-    timeout(LIMIT, cluster.joined()).await.unwrap().unwrap();
-    joiner.run("join");
-
-    let all = sorted([&own, &seed_address, &joiner_address]);
-    for daemon in [&seed, &joiner] {
-        daemon.until("up?", |up| up == all);
-    }
-    let up = || {
-        let members = cluster.snapshot().state.members.into_iter();
-        sorted(members.filter(|it| it.status == MemberStatus::Up).map(|it| it.address))
-    };
-    let listed = async {
-        while up() != all {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(LIMIT, listed).await.unwrap_or_else(|_| panic!("the `Cluster` lists {}", up()));
-
-    timeout(LIMIT, cluster.leave()).await.unwrap().unwrap();
-    let rest = sorted([&seed_address, &joiner_address]);
-    for daemon in [&seed, &joiner] {
-        daemon.until("up?", |up| up == rest);
-    }
-    // Gossip between the daemons must not bring the entry back. This lasts for 20 rounds.
-    for _ in 0..100 {
-        sleep(Duration::from_millis(10)).await;
-        assert_eq!([seed.ask("up?"), joiner.ask("up?")], [&*rest; 2]);
-    }
-}
-
-/// As a daemon responds to `up?`.
-fn sorted(addresses: impl IntoIterator<Item = impl ToString>) -> String {
-    let mut addresses: Vec<_> = addresses.into_iter().map(|it| it.to_string()).collect();
-    addresses.sort();
-    addresses.join(" ")
+    let cluster = Cluster::builder(&system, &node).join([&own, &seed_address]).unwrap();
+    cluster.found();
+    let reason = cluster.joined_within(Duration::from_secs(8)).await.unwrap_err().to_string();
+    assert!(
+        reason.contains(&format!("{seed_address} runs atomr's daemon or an older")),
+        "{reason}"
+    );
+    assert_eq!(seed.ask("up?"), seed_address);
 }

@@ -19,7 +19,7 @@ use crate::member::Context;
 use crate::operation::{Cause, Failure, Kind, Operation};
 use crate::workload::actors;
 
-/// How long the lowest seed waits before it founds the cluster.
+/// How long the seeds wait before they found the cluster.
 pub(crate) const FOUNDING: Seconds = 5.0;
 
 /// The lease of `atomr::Cluster`, and the times that its documentation derives from it.

@@ -1,41 +1,44 @@
 //! [`Cluster`]: a node's membership in an atomr cluster.
 //!
-//! * `membership` is the state machine. It keeps a `table` of members, exchanges each `heartbeat`, and asks the `resolver` about
-//!   each `lease`.
-//! * `view` turns the table into atomr's snapshot and events, and `task` connects all that to the node.
+//! * `protocol` is the state machine. It gets the time from `clock` and the state of the seeds from `census`.
+//! * Its messages travel in an `envelope`, and count only after `admission`.
+//! * `listing` turns its listings into atomr's snapshot and events, and `task` connects all that to the node.
 
 use std::fmt;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use atomr_cluster::{ClusterEventBus, DaemonSnapshot, DowningStrategy, Member};
 use atomr_core::actor::{ActorSystem, Address as AtomrAddress};
 use tokio::sync::{mpsc, watch};
 use tokio::task::coop;
+use tokio::time::timeout;
 
 use super::RemoteActors;
 use crate::error::{HandlerExists, HandlerId};
 use crate::messaging::sink::{TellSink, gossip_inbox};
+use crate::peer::Peer;
 use crate::transport::ClusterTransport;
 use crate::transport::seeds::Seeds;
-use crate::util::sync::Mutex;
+use crate::util::hash::hash;
 use crate::wire::address::{Address, AddressError};
 
-mod heartbeat;
-mod lease;
-mod membership;
-mod resolver;
-mod table;
+mod admission;
+mod census;
+mod clock;
+mod envelope;
+mod listing;
+mod protocol;
 mod task;
-mod view;
 
-use lease::Lease;
-use membership::{Membership, Own};
-use resolver::{KeepMajorityOrOldest, Resolver};
-use task::{Command, Driver};
-use view::View;
+use admission::{Admission, Check};
+use clock::Clock;
+use listing::Listing;
+use protocol::{KeepMajorityOrOldest, LEASE_RANGE, Lease, Membership, ProcessId, Record, Voters};
+use task::{Command, Driver, Tenure};
 
-/// How many received heartbeats wait for the state machine.
+/// How many received messages wait for the state machine.
 const INBOX_MESSAGES: usize = 256;
 
 /// A node's membership in an atomr cluster. It takes the place of atomr's daemon, and survives crashes, restarts and partitions.
@@ -72,8 +75,8 @@ pub struct Cluster {
     actors: RemoteActors,
     bus: ClusterEventBus,
     commands: mpsc::UnboundedSender<Command>,
-    view: watch::Receiver<View>,
-    up_until: Arc<Mutex<Option<Instant>>>,
+    listing: watch::Receiver<Listing>,
+    tenure: Arc<Tenure>,
 }
 
 impl fmt::Debug for Cluster {
@@ -89,10 +92,11 @@ impl Cluster {
             node: node.clone(),
             actors: RemoteActors::new(system, node),
             roles: Vec::new(),
-            strategy: Box::new(KeepMajorityOrOldest),
+            strategy: Arc::new(KeepMajorityOrOldest),
             lease: Lease::DEFAULT.length(),
             bus: ClusterEventBus::new(),
             sink: None,
+            check: None,
         }
     }
 
@@ -115,38 +119,73 @@ impl Cluster {
     /// The members, the oldest first, and those of them that this node cannot reach. The list is empty until this node joins. Once
     /// this node is removed, the list lacks it and no longer changes. `version` is always empty.
     pub fn snapshot(&self) -> DaemonSnapshot {
-        self.view.borrow().snapshot(self.node.address())
+        self.listing.borrow().snapshot(self.node.address())
     }
 
     /// The member that joined first, and so runs the singletons. It stays the oldest until it is removed, even while it is
     /// unreachable. `None` while this node is no member.
     pub fn oldest(&self) -> Option<Member> {
-        let view = self.view.borrow();
-        view.oldest().filter(|_| view.removal.is_none()).cloned()
+        let listing = self.listing.borrow();
+        listing.oldest().filter(|_| listing.removal.is_none()).cloned()
     }
 
-    /// Whether this node is up and is the oldest member. That is true on at most one node of a cluster at a time. A process that
-    /// resumes after a pause gets `false` until it has checked its lease, so call this before each step that needs a singleton.
+    /// Whether this node is up and is the oldest member. That is true on at most one node at a time. It turns `false` the moment that
+    /// the lease expires, also if the process was paused or its machine suspended. So call this before each step that needs a singleton.
     pub fn is_oldest(&self) -> bool {
-        let is_up = self.up_until.lock().is_some_and(|until| task::now() < until);
-        is_up && self.oldest().is_some_and(|oldest| oldest.address == self.address())
+        let Tenure { clock, oldest_until } = &*self.tenure;
+        let is_oldest = oldest_until.lock().is_some_and(|until| clock.now() < until);
+        // The application has to see the predecessor's removal first.
+        is_oldest && self.oldest().is_some_and(|oldest| oldest.address == self.address())
     }
 
-    /// Waits until this node is up. The wait has no time limit, because seeds may start later. Cancel-safe.
+    /// Waits until this node is up. The wait has no time limit, because seeds may start later. The log says what the node
+    /// waits for, and so does [`joined_within`](Self::joined_within). Cancel-safe.
     ///
     /// # Errors
     /// [`Removal`]: the membership ended before the node was up.
     pub async fn joined(&self) -> Result<(), Removal> {
-        self.wait(|view| if view.has_joined { Some(Ok(())) } else { view.removal.map(Err) })
-            .await
-            .unwrap_or(Err(Removal::ShutDown))
+        self.wait(
+            |listing| if listing.has_joined { Some(Ok(())) } else { listing.removal.map(Err) },
+        )
+        .await
+        .unwrap_or(Err(Removal::ShutDown))
+    }
+
+    /// Like [`joined`](Self::joined), but gives up after `limit`. The node goes on trying. Cancel-safe.
+    ///
+    /// # Errors
+    /// [`NotJoined`] says for whom the node waits, and why.
+    pub async fn joined_within(&self, limit: Duration) -> Result<(), NotJoined> {
+        let Ok(joined) = timeout(limit, self.joined()).await else {
+            let obstacle = self.listing.borrow().obstacle.as_ref().map(ToString::to_string);
+            return Err(NotJoined::Waiting {
+                reason: obstacle.unwrap_or("it has just started".into()),
+            });
+        };
+        Ok(joined?)
+    }
+
+    /// Founds a cluster on an operator's word, although too few seeds respond. Call it on one node only, and **only if no member of
+    /// an earlier cluster still runs:** if one does and cannot be reached, there are two clusters.
+    ///
+    /// It returns at once. A node that hears of a cluster within 5 s of its start, or knows one, joins that instead.
+    #[doc(alias("bootstrap", "force"))]
+    pub fn found(&self) {
+        let _ = self.commands.send(Command::Found);
+    }
+
+    /// Stops the membership's task for `time`, as a suspend of the machine does.
+    #[cfg(feature = "simulation")]
+    #[doc(hidden)]
+    pub fn suspend(&self, time: Duration) {
+        let _ = self.commands.send(Command::Suspend(time));
     }
 
     /// Waits until this node is no member any more, and says why. Stop the node's singletons then, and usually the process: if the
     /// node was downed, the others take over its work after two more heartbeats (2 s by default). Cancel-safe.
     #[doc(alias("downed", "on_member_removed"))]
     pub async fn removed(&self) -> Removal {
-        self.wait(|view| view.removal).await.unwrap_or(Removal::ShutDown)
+        self.wait(|listing| listing.removal).await.unwrap_or(Removal::ShutDown)
     }
 
     /// Leaves the cluster, which takes one to four heartbeats (seconds by default). The node stops being
@@ -158,7 +197,7 @@ impl Cluster {
     /// [`LeaveError`]. The node is no member after an error either.
     pub async fn leave(&self) -> Result<(), LeaveError> {
         let _ = self.commands.send(Command::Leave);
-        match self.wait(|view| view.removal.zip(view.is_confirmed)).await {
+        match self.wait(|listing| listing.removal.zip(listing.is_confirmed)).await {
             Some((Removal::Left, true)) => Ok(()),
             Some((Removal::Left, false)) => Err(LeaveError::Unconfirmed),
             Some((removal, _)) => Err(LeaveError::Removed(removal)),
@@ -170,21 +209,21 @@ impl Cluster {
     /// `false`, and does nothing, unless both it and this node are members.
     pub fn down(&self, member: &AtomrAddress) -> bool {
         let Ok(address) = Address::try_from(member) else { return false };
-        let view = self.view.borrow();
-        match view.members.get(&address) {
-            Some(listed) if view.is_up(self.node.address()) => {
-                self.commands.send(Command::Down(address, listed.process.incarnation)).is_ok()
+        let listing = self.listing.borrow();
+        match listing.members.get(&address) {
+            Some(listed) if listing.is_up(self.node.address()) => {
+                self.commands.send(Command::Down(listed.record.id)).is_ok()
             }
             _ => false,
         }
     }
 
     /// Waits until `read` returns something. `None` if the node's runtime has ended before.
-    async fn wait<T>(&self, read: impl Fn(&View) -> Option<T>) -> Option<T> {
+    async fn wait<T>(&self, read: impl Fn(&Listing) -> Option<T>) -> Option<T> {
         coop::consume_budget().await;
-        let mut views = self.view.clone();
-        let view = views.wait_for(|view| read(view).is_some()).await.ok()?;
-        read(&view)
+        let mut listings = self.listing.clone();
+        let listing = listings.wait_for(|listing| read(listing).is_some()).await.ok()?;
+        read(&listing)
     }
 }
 
@@ -194,10 +233,11 @@ pub struct ClusterBuilder {
     node: ClusterTransport,
     actors: RemoteActors,
     roles: Vec<String>,
-    strategy: Box<dyn DowningStrategy>,
+    strategy: Arc<dyn DowningStrategy>,
     lease: Duration,
     bus: ClusterEventBus,
     sink: Option<TellSink>,
+    check: Option<Check>,
 }
 
 impl fmt::Debug for ClusterBuilder {
@@ -216,9 +256,10 @@ impl ClusterBuilder {
     ///
     /// Give all nodes the same strategy, and one with which two sides cannot both win. A node applies `DownSelf` and `DownAll` to
     /// itself. With `Stay`, as from atomr's `NoSbr`, unreachable members stay until you call [`Cluster::down`], and no node joins
-    /// meanwhile. The strategy sees each member as `Up`, with its rank in age as its `up_number`. It runs on the transport's runtime, so it must not block.
+    /// meanwhile. The strategy sees the members that have a vote, each as `Up` and with its rank in age as its `up_number`.
+    /// It runs on the transport's runtime, so it must not block.
     pub fn downing(self, strategy: impl DowningStrategy + 'static) -> Self {
-        Self { strategy: Box::new(strategy), ..self }
+        Self { strategy: Arc::new(strategy), ..self }
     }
 
     /// For how long this node stays a member while it is cut off or paused: 20 s by default, and between 1 s and 10 minutes.
@@ -242,6 +283,18 @@ impl ClusterBuilder {
         Self { sink: Some(sink.into()), ..self }
     }
 
+    /// Decides which nodes may take part in the cluster, usually by their [identity](Peer::identity). This node ignores the
+    /// membership messages of all others, so they can neither join nor down anybody. `check` runs for each message, and must not block.
+    ///
+    /// Without it, the node's [interceptor](ClusterTransport::intercept_incoming) decides. The node asks it whether the peer may use
+    /// any handler, and runs none. It ignores a peer that may use none, if the node itself may use one.
+    ///
+    /// With either, seeds and members get the values of [`set_context`](ClusterTransport::set_context), and find them in the
+    /// peer's [context](Peer::context).
+    pub fn admit(self, check: impl Fn(&Peer) -> bool + Send + Sync + 'static) -> Self {
+        Self { check: Some(Box::new(check)), ..self }
+    }
+
     /// The same as [`Cluster::actors`]. Expose actors here if other nodes send to them as soon as this node joins.
     pub fn actors(&self) -> &RemoteActors {
         &self.actors
@@ -250,8 +303,8 @@ impl ClusterBuilder {
     /// Starts to join the cluster of `seeds`, and returns at once. [`Cluster::joined`] waits for the result. Each seed is
     /// `host:port` or a full address, and its DNS name may have many records. Give all nodes the same seeds, themselves included.
     ///
-    /// The lowest seed founds the cluster if no member of one has responded for 5 s. That is the seed whose host sorts first as
-    /// text, then the one with the lowest port, and then the name's record that sorts first. The other nodes wait for it.
+    /// If no cluster shows itself for 5 s, the seeds found one. That takes a majority of them, unless all others are known not to
+    /// run. Until then the node waits. [`Cluster::found`] founds one by hand.
     ///
     /// This sets the node's gossip inbox and its default tell handler.
     ///
@@ -261,7 +314,7 @@ impl ClusterBuilder {
         self,
         seeds: impl IntoIterator<Item = impl ToString>,
     ) -> Result<Cluster, StartError> {
-        let Self { node, actors, roles, strategy, lease, bus, sink } = self;
+        let Self { node, actors, roles, strategy, lease, bus, sink, check } = self;
         let lease = Lease::try_from(lease).map_err(|_| StartError::Lease { lease })?;
         let seeds = find(&node, seeds)?;
         let (inbox, gossip) = gossip_inbox(INBOX_MESSAGES);
@@ -271,23 +324,34 @@ impl ClusterBuilder {
         node.on_tell_sink(sink.map_or_else(|| (&actors).into(), |sink| actors.beside(sink)))?;
         node.set_gossip_receiver(Box::new(inbox))?;
 
-        let own =
-            Own { address: node.address().clone(), incarnation: node.incarnation(), roles, lease };
+        let (address, incarnation) = (node.address().clone(), node.incarnation());
+        let own = Record { id: process_id(&node), address, incarnation, roles, lease };
         let (commands, commanded) = mpsc::unbounded_channel();
         let (updates, updated) = mpsc::unbounded_channel();
-        let (views, view) = watch::channel(View::default());
-        let up_until = Arc::default();
+        let (listings, listing) = watch::channel(Listing::default());
+        let tenure = Arc::new(Tenure { clock: Clock::new(), oldest_until: Default::default() });
         let driver = Driver {
-            membership: Membership::new(task::now(), own, Resolver(strategy)),
-            transport: node.downgrade(),
-            view: View::default(),
+            membership: Membership::new(tenure.clock.now(), own, Voters::new(strategy)),
+            admission: Admission::new(check),
+            transport: node.clone(),
+            listing: Listing::default(),
             updates,
-            up_until: Arc::clone(&up_until),
+            tenure: Arc::clone(&tenure),
         };
-        node.node().runtime.spawn(driver.run(&node, seeds, gossip, commanded));
-        node.node().application.spawn(task::publish(updated, views, bus.clone()));
-        Ok(Cluster { node, actors, bus, commands, view, up_until })
+        node.node().runtime.spawn(driver.run(seeds, gossip, commanded));
+        node.node().application.spawn(task::publish(updated, listings, bus.clone()));
+        Ok(Cluster { node, actors, bus, commands, listing, tenure })
     }
+}
+
+/// A simulation has to repeat, and its incarnations differ. Real ones come from wall clocks, so they may not.
+fn process_id(node: &ClusterTransport) -> ProcessId {
+    let name = format!("{} {}", node.address(), node.incarnation());
+    let salt = match node.node().config.hosts {
+        Some(_) => 0,
+        None => RandomState::new().hash_one(()),
+    };
+    ProcessId(hash(name.as_bytes()) ^ salt)
 }
 
 fn find(
@@ -302,7 +366,7 @@ fn find(
 }
 
 /// Why a node is no member any more.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 #[non_exhaustive]
 pub enum Removal {
     /// It has left.
@@ -315,13 +379,29 @@ pub enum Removal {
     /// Another member has downed or quarantined it, for example on an operator's word.
     #[error("another member has downed this node")]
     Downed,
-    /// Its seeds have led to a separately founded cluster, which is larger, or as large and older. The other members of this node's
+    /// Its seeds have led to a separately founded cluster, which is at least as large. The other members of this node's
     /// cluster are [`Downed`](Self::Downed).
     #[error("the seeds lead to another cluster, which takes precedence over this node's")]
     OtherCluster,
     /// Its [`ClusterTransport`] is shutting down. The others see that as leaving.
     #[error("the node is shutting down")]
     ShutDown,
+}
+
+/// Why [`Cluster::joined_within`] has failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum NotJoined {
+    /// The time is over, and the node still waits.
+    #[error("this node has not joined yet: {reason}")]
+    #[non_exhaustive]
+    Waiting {
+        /// For whom, and why.
+        reason: String,
+    },
+    /// The membership ended before the node was up.
+    #[error(transparent)]
+    Removed(#[from] Removal),
 }
 
 /// Why [`ClusterBuilder::join`] did not start.
@@ -335,7 +415,7 @@ pub enum StartError {
     #[error("invalid seed: {0}")]
     Seed(AddressError),
     /// The lease is out of range.
-    #[error("`lease` must be {:?} to {:?}, but is {lease:?}", lease::RANGE.start(), lease::RANGE.end())]
+    #[error("`lease` must be {:?} to {:?}, but is {lease:?}", LEASE_RANGE.start(), LEASE_RANGE.end())]
     #[non_exhaustive]
     Lease {
         /// The setting.

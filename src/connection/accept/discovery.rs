@@ -46,6 +46,10 @@ pub(crate) trait Discovery: Send + Sync {
 
     fn identify(self: Arc<Self>, record: Address) -> Pending<Found>;
 
+    /// See [`Backend::is_absent`].
+    #[cfg(feature = "atomr")]
+    fn is_absent(&self, record: &Address) -> bool;
+
     /// Like [`identify`](Self::identify), but also from spare ports. A load balancer keeps leading the listening port to the node
     /// that it has once chosen, even if that is draining or dead.
     fn identify_again(self: Arc<Self>, name: Address) -> Pending<Found>;
@@ -60,6 +64,11 @@ impl<B: Backend> Discovery for Hub<B> {
 
     fn identify(self: Arc<Self>, record: Address) -> Pending<Found> {
         Box::pin(async move { identify_from(&self, &record, None).await })
+    }
+
+    #[cfg(feature = "atomr")]
+    fn is_absent(&self, record: &Address) -> bool {
+        self.backend.is_absent(record)
     }
 
     fn identify_again(self: Arc<Self>, name: Address) -> Pending<Found> {

@@ -170,7 +170,7 @@ impl AssociationMachine {
     /// Gives up the active link, if there is one, and uses this one.
     fn activate(&mut self, now: Instant, link: LinkId, instance: Instance, out: &mut Vec<Output>) {
         self.deactivate(AssociationError::Superseded, out);
-        // The quarantined incarnation was refused before, so this is a later one.
+        // The quarantined incarnation was refused before, so this is its successor.
         self.quarantined = None;
         self.succession.gone_at = None;
         (self.renewals_failed, self.renew_at, self.superseded) = (0, None, 0);

@@ -52,8 +52,12 @@ impl AssociationMachine {
         self.reconnect_until = (!left).then(|| now + self.timing.reconnect_for);
     }
 
-    pub(super) fn refuses(&self, instance: Instance) -> bool {
-        self.quarantined.is_some_and(|refused| instance.incarnation <= refused)
+    /// A lower incarnation that this node has never met may be a restart with the clock behind, which `succession` decides.
+    pub(super) fn refuses(&self, Instance { incarnation, .. }: Instance) -> bool {
+        self.quarantined.is_some_and(|refused| {
+            incarnation == refused
+                || (incarnation < refused && self.succession.is_retired(incarnation))
+        })
     }
 
     pub(super) fn quarantine(&mut self, incarnation: Incarnation, out: &mut Vec<Output>) {
@@ -66,6 +70,9 @@ impl AssociationMachine {
             return;
         }
         self.quarantined = Some(incarnation);
+        if let Some((known, _)) = self.seen {
+            self.keep_out(known.incarnation);
+        }
         self.reconnect_until = None;
         self.deactivate(AssociationError::Quarantined, out);
         match self.state {

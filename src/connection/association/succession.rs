@@ -26,6 +26,10 @@ pub(super) struct Succession {
 }
 
 impl Succession {
+    pub(super) fn is_retired(&self, incarnation: Incarnation) -> bool {
+        self.retired.contains(&incarnation)
+    }
+
     pub(super) fn retire(&mut self, incarnation: Incarnation) {
         self.retired.retain(|other| *other != incarnation);
         self.retired.truncate(RETIRED - 1);
@@ -59,7 +63,7 @@ impl AssociationMachine {
     ) -> Result<(), AssociationError> {
         let Some((known, _)) = self.seen else { return Ok(()) };
         let (claimed, known) = (instance.incarnation, known.incarnation);
-        let is_barred = self.refuses(instance) || self.succession.retired.contains(&claimed);
+        let is_barred = self.succession.is_retired(claimed);
         if claimed < known && (is_barred || !self.is_gone(now, out)) {
             return Err(AssociationError::Stale { claimed, known });
         }

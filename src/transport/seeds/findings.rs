@@ -19,25 +19,6 @@ impl Seeds {
             .all(|name| name.value.as_ref().is_some_and(|all| all.iter().all(is_own)))
     }
 
-    /// Whether this node is the lowest seed: the lowest record of the lowest name leads to it. That does not depend on which other
-    /// seeds respond, so all nodes with the same seeds agree on it.
-    #[cfg(feature = "atomr")]
-    pub(crate) fn is_this_node_lowest(&self) -> bool {
-        let Some(records) = self.names.values().next().and_then(|name| name.value.as_ref()) else {
-            return false;
-        };
-        let is_own = |record: &&Address| {
-            let found = self.records.get(record).and_then(|entry| entry.value.as_ref());
-            found.is_some_and(|found| found.address == self.registry.node.address)
-        };
-        // Nodes may listen on only one IP version, so only the records of one version are compared.
-        let is_v6 = |record: &Address| record.host().contains(':');
-        let own = records.iter().filter(is_own).min_by_key(|record| (is_v6(record), *record));
-        own.is_some_and(|own| {
-            records.iter().all(|other| is_v6(other) != is_v6(own) || own <= other)
-        })
-    }
-
     /// Whether each name was looked up, and each record was identified or has failed.
     pub(crate) fn are_all_tried(&self) -> bool {
         self.names.values().all(Entry::is_tried) && self.records.values().all(Entry::is_tried)
@@ -45,7 +26,7 @@ impl Seeds {
 
     /// Whether a record at which no node has responded yet has a closed port.
     pub(crate) fn has_closed_port(&self) -> bool {
-        let closed = Some(AssociationError::PortClosed.kind());
+        let closed = Some(AssociationError::PortClosed);
         let is_closed =
             |record| self.records.get(record).is_some_and(|entry| entry.error == closed);
         self.addresses().iter().any(|(record, is_known)| !is_known && is_closed(record))
@@ -53,24 +34,30 @@ impl Seeds {
 
     /// The advertised address of the node behind each record with `true`, or the record itself with `false` while that is not known.
     pub(crate) fn addresses(&self) -> BTreeMap<Address, bool> {
-        let found = |record: &Address| Some(&self.records.get(record)?.value.as_ref()?.address);
-        let is_v6 = |record: &Address| record.host().contains(':');
         let mut addresses = BTreeMap::new();
-        for records in self.names.values().filter_map(|name| name.value.as_ref()) {
-            // A node may have a record of each IP version and listen on only one, so only one version can count the missing nodes.
-            let score = |v6| {
-                let records = records.iter().filter(move |record| is_v6(record) == v6);
-                (records.clone().filter_map(found).count(), records.count())
-            };
-            let counts_v6 = score(true) > score(false);
-            for record in records {
-                if let Some(address) = found(record) {
-                    addresses.insert(address.clone(), true);
-                } else if is_v6(record) == counts_v6 {
-                    addresses.entry(record.clone()).or_insert(false);
-                }
+        for record in self.names.values().flat_map(|name| self.counted_records(name)) {
+            match self.found(record) {
+                Some(address) => _ = addresses.insert(address.clone(), true),
+                None => _ = addresses.entry(record.clone()).or_insert(false),
             }
         }
         addresses
+    }
+
+    /// The advertised address of the last node that has responded at `record`.
+    pub(super) fn found(&self, record: &Address) -> Option<&Address> {
+        Some(&self.records.get(record)?.value.as_ref()?.address)
+    }
+
+    /// A node may have a record of each IP version and listen on only one, so only one version can count the missing nodes.
+    pub(super) fn counted_records<'a>(&self, name: &'a Entry<Vec<Address>>) -> Vec<&'a Address> {
+        let is_v6 = |record: &Address| record.host().contains(':');
+        let records = || name.value.iter().flatten();
+        let score = |v6| {
+            let records = records().filter(move |record| is_v6(record) == v6);
+            (records.clone().filter_map(|record| self.found(record)).count(), records.count())
+        };
+        let counts_v6 = score(true) > score(false);
+        records().filter(|it| self.found(it).is_some() || is_v6(it) == counts_v6).collect()
     }
 }

@@ -237,17 +237,21 @@ fn crashed_member_is_removed_while_others_come_and_go() {
     });
 }
 
-/// The process on host 2 has renewed the lease of member 1, which does not know that it has ended.
+/// Members 1 and 2 may have chosen a view that member 0 does not know. So it must not go on alone.
 #[test]
-fn restart_of_a_supporter_does_not_shorten_a_lease() {
+fn restart_of_the_only_link_between_two_members_ends_the_cluster() {
     repeat("restart_of_a_supporter", 2, async |seed| {
         let mut world = World::formed(seed, 3, CLUSTER).await;
         world.set_partition(&[1], &[0], true);
         world.run(secs(40)).await;
         world.set_partition(&[1], &[2], true);
         world.crash(2);
-        let restarted = world.start(2, CLUSTER).await;
-        world.until(secs(35), |world| world.agree(&[0, restarted])).await;
+        world.start(2, CLUSTER).await;
+        world.until(secs(22), |world| world.members().is_empty()).await;
+        world.supervisor = Some(CLUSTER);
+        world.set_partition(&[1], &[0, 2], false);
+        world.run(secs(3)).await;
+        world.settle(secs(20)).await;
     });
 }
 

@@ -1,4 +1,4 @@
-//! Programs that run atomr's daemon, alone and beside `Cluster`.
+//! Programs that run atomr's daemon.
 
 use atomr_cluster::{
     GossipPdu, GossipTransport, Member, MemberStatus, MembershipState, VectorClock,
@@ -7,7 +7,7 @@ use cluster_quic::Config;
 use cluster_quic::atomr::join_through;
 use cluster_quic::simulation::{Link, Simulation};
 
-use super::world::{CLUSTER, Recipe, World};
+use super::world::{Recipe, World};
 use super::{repeat, secs};
 
 fn removals(world: &World, process: usize, of: usize) -> usize {
@@ -148,44 +148,23 @@ fn member_that_was_cut_off_hears_of_a_departure_later() {
 }
 
 #[test]
-fn cluster_of_two_decides_alone() {
+fn cluster_of_two_downs_nobody() {
     repeat("daemons::cluster_of_two", 2, async |seed| {
         let mut world = World::formed(seed, 2, Recipe::Daemon).await;
         world.crash(0);
-        world.settle(secs(80)).await;
-        world.start(0, Recipe::Daemon).await;
-        world.settle(secs(10)).await;
+        world.run(secs(90)).await;
+        assert_eq!(world[1].list().len(), 2);
     });
 }
 
 #[test]
-fn running_cluster_moves_to_cluster_node_by_node_and_back() {
-    repeat("daemons::running_cluster_moves", 6, async |seed| {
+fn only_the_majority_downs_the_other_side() {
+    repeat("daemons::only_the_majority", 4, async |seed| {
         let mut world = World::formed(seed, 5, Recipe::Daemon).await;
-        for old in (0..5).map(|n| (n + seed as usize) % 5) {
-            if seed % 3 == 1 {
-                world[old].daemon().leave(world[old].address());
-                world.run(secs(3)).await;
-            }
-            world.shut_down(old).await;
-            world.start(old, CLUSTER).await;
-            world.settle(secs(20)).await;
-            world.run(secs(25)).await;
-            let running = world.running();
-            assert!(world.agree(&running), "{}", world.describe());
-            assert!(running.iter().all(|it| world[*it].oldest() == world[running[0]].oldest()));
-        }
-        world.crash(5);
-        world.settle(secs(30)).await;
-
-        world[6].cluster().leave().await.unwrap();
-        world.shut_down(6).await;
-        world.start(world[6].host, Recipe::Daemon).await;
-        world.settle(secs(15)).await;
-        world[7].cluster().leave().await.unwrap();
-        world.shut_down(7).await;
-        world.settle(secs(5)).await;
-        assert_stable(&mut world).await;
+        world.set_partition(&[0, 1], &[2, 3, 4], true);
+        world.run(secs(90)).await;
+        assert!(world.agree(&[2, 3, 4]), "{}", world.describe());
+        assert_eq!([0, 1].map(|process| world[process].list().len()), [5; 2]);
     });
 }
 

@@ -1,15 +1,14 @@
 //! How a `Cluster` starts: seeds, the founder and the order of age.
 
-use std::net::IpAddr;
-use std::time::Duration;
+use std::net::{IpAddr, UdpSocket};
 
 use atomr_core::actor::ActorSystem;
 use cluster_quic::atomr::{Cluster, Removal, StartError};
 use cluster_quic::simulation::{Link, Simulation};
-use cluster_quic::{Config, RecordingSink};
+use cluster_quic::{ClusterSecret, ClusterTransport, Config, InProcessNetwork, RecordingSink};
 use tokio::time::timeout;
 
-use super::world::{CLUSTER, World, address};
+use super::world::{CLUSTER, World};
 use super::{repeat, secs};
 
 #[test]
@@ -31,18 +30,106 @@ fn first_member_is_the_oldest_although_the_lowest_address_joins_last() {
 }
 
 #[test]
-fn only_the_lowest_seed_founds_whatever_the_order() {
-    repeat("only_the_lowest_seed", 4, async |seed| {
-        let mut world = World::new(seed, &[3, 1, 2]);
-        for host in [0, 3, 4, 2] {
+fn seeds_found_without_the_lowest_one() {
+    repeat("without_the_lowest", 4, async |seed| {
+        let mut world = World::new(seed, &[0, 1, 2, 3, 4]);
+        world.register(5);
+        // It is absent, or it is silent.
+        let config = Config::builder("sys").build().unwrap();
+        let _silent = (seed % 2 == 1).then(|| world.simulation.start(config, "host-00").unwrap());
+        world.set_partition(&[0], &[1, 2, 3, 4], true);
+        for host in [3, 1, 4, 2] {
             world.start(host, CLUSTER).await;
         }
+        world.settle(secs(12)).await;
+    });
+}
+
+#[test]
+fn node_that_is_no_seed_never_founds() {
+    repeat("no_seed_never_founds", 2, async |seed| {
+        let mut world = World::new(seed, &[1, 2]);
+        world.start(0, CLUSTER).await;
+        world.run(secs(60)).await;
+        assert!(world[0].waits_for().await.contains("this node is no seed"));
+        let founder = world.start(2, CLUSTER).await;
+        world.settle(secs(10)).await;
+        assert_eq!(world[0].oldest(), Some(founder));
+    });
+}
+
+/// Each side also knows that the third seed does not run.
+#[test]
+fn seeds_that_cannot_reach_each_other_wait_for_an_operator() {
+    repeat("wait_for_an_operator", 2, async |seed| {
+        let mut world = World::new(seed, &[0, 1, 2]);
+        world.register(3);
+        world.set_partition(&[0], &[1], true);
+        world.start(0, CLUSTER).await;
+        world.start(1, CLUSTER).await;
         world.run(secs(60)).await;
         assert_eq!(world.members(), [0; 0]);
-        let lowest = world.start(1, CLUSTER).await;
-        world.settle(secs(10)).await;
-        assert_eq!(world[0].oldest(), Some(lowest));
+        world[1].cluster().found();
+        world.until(secs(3), |world| world[1].cluster().is_oldest()).await;
+        world.set_partition(&[0], &[1], false);
+        world.settle(secs(15)).await;
     });
+}
+
+#[test]
+fn pods_with_partial_or_stale_dns_form_one_cluster() {
+    const PODS: usize = 8;
+    repeat("partial_or_stale_dns", 9, async |seed| {
+        let mut world = World::with_one_name(seed, PODS);
+        for host in 0..PODS {
+            let answer = match seed % 3 {
+                // A few records, and always the same ones.
+                0 | 1 => vec![host, (host + 3) % PODS],
+                // Those of the moment, for 30 s.
+                _ => vec![host],
+            };
+            world.set_answer(host, Some(&answer));
+            world.start_now(host, CLUSTER).await;
+        }
+        for second in 0..45 {
+            world.run(secs(1)).await;
+            for host in 0..PODS {
+                let answer = [(); 3].map(|()| world.random.below(PODS));
+                match seed % 3 {
+                    1 => world.set_answer(host, Some(&answer)),
+                    2 if second == 30 => world.set_answer(host, None),
+                    _ => {}
+                }
+            }
+        }
+        assert!(world.agree(&world.running()), "{}", world.describe());
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_of_three_processes_founds_on_the_in_process_network() {
+    let config = Config::builder("sys").build().unwrap();
+    let node = ClusterTransport::in_process(config, &InProcessNetwork::new(), "b").unwrap();
+    let system = ActorSystem::create("sys", Default::default()).await.unwrap();
+    let cluster = Cluster::builder(&system, &node).join(["a:1", "b:1", "c:1"]).unwrap();
+    cluster.joined_within(secs(7)).await.unwrap();
+}
+
+#[tokio::test]
+async fn first_of_three_processes_founds_on_a_laptop() {
+    let config = Config::builder("sys").build().unwrap();
+    let identity = ClusterSecret::generate()
+        .unwrap()
+        .parse::<ClusterSecret>()
+        .unwrap()
+        .identity(&config)
+        .unwrap();
+    let node = ClusterTransport::bind(config, &identity).unwrap();
+    let closed = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
+    let closed = closed.map(|socket| socket.local_addr().unwrap().to_string());
+    let system = ActorSystem::create("sys", Default::default()).await.unwrap();
+    let seeds = closed.into_iter().chain([node.address().to_string()]);
+    Cluster::builder(&system, &node).join(seeds).unwrap().joined_within(kit::LIMIT).await.unwrap();
 }
 
 /// It has no other seed to ask, so the members have to find it.
@@ -69,6 +156,8 @@ fn cluster_that_was_founded_in_a_partition_gives_way() {
         world.crash(4);
         world.set_partition(&[0, 4], &[1, 2, 3], true);
         let founder = world.start(0, CLUSTER).await;
+        world.is_beyond_limit = true;
+        world[founder].cluster().found();
         let follower = world.start(4, CLUSTER).await;
         world.until(secs(30), |world| world.agree(&[founder, follower])).await;
         world.run(secs(30)).await;
@@ -88,7 +177,9 @@ fn member_that_is_cut_off_does_not_give_its_cluster_up_for_a_smaller_one() {
         world.crash(0);
         world.crash(6);
         world.set_partition(&[0, 6], &[1, 2, 3, 4, 5], true);
-        world.start(0, CLUSTER).await;
+        let founder = world.start(0, CLUSTER).await;
+        world.is_beyond_limit = true;
+        world[founder].cluster().found();
         world.start(6, CLUSTER).await;
         world.run(secs(40)).await;
         world.set_partition(&[1], &[2, 3, 4, 5], true);
@@ -98,49 +189,6 @@ fn member_that_is_cut_off_does_not_give_its_cluster_up_for_a_smaller_one() {
         world.set_partition(&[0, 1, 6], &[1, 2, 3, 4, 5], false);
         world.run(secs(30)).await;
         assert_eq!(world.members(), [1, 2, 3, 4, 5]);
-    });
-}
-
-/// It is cut off in the round trip after it has added its record.
-#[test]
-fn joiner_that_was_cut_off_is_younger_than_those_who_joined_meanwhile() {
-    repeat("joiner_that_was_cut_off", 1, async |seed| {
-        let mut world = World::on(seed, Link::new().delay(Duration::from_millis(20)), &[0, 3]);
-        world.start(0, CLUSTER).await;
-        world.settle(secs(10)).await;
-        world.start_now(1, CLUSTER).await;
-        while world[1].list().is_empty() {
-            world.run(Duration::from_millis(1)).await;
-            if world[0].node.peer_stats(&address(1)).is_some_and(|peer| peer.gossip_received > 0) {
-                world.simulation.partition_one_way(&address(1), &address(0));
-            }
-        }
-        for host in 2..5 {
-            world.start_now(host, CLUSTER).await;
-            world.set_partition(&[1], &[0, host], true);
-            world.run(secs(1)).await;
-        }
-        assert!(!world[0].list().contains(&1));
-        world[0].cluster().leave().await.unwrap();
-        world.set_partition(&[2], &[3, 4], true);
-        world.set_partition(&[1], &[3, 4], false);
-        world.until(secs(40), |world| world.agree(&[1, 3, 4])).await;
-        assert_eq!(world[1].oldest(), Some(3));
-    });
-}
-
-#[test]
-fn lowest_seed_founds_nothing_after_a_restart_with_its_clock_set_back() {
-    repeat("clock_set_back", 3, async |seed| {
-        let mut world = World::formed(seed, 3, CLUSTER).await;
-        world.crash(0);
-        world.run(secs([1, 15, 40][seed as usize % 3])).await;
-        world.next_incarnation = Some(1);
-        let restarted = world.start(0, CLUSTER).await;
-        for _ in 0..60 {
-            world.run(secs(1)).await;
-            assert!(!world[restarted].cluster().is_oldest());
-        }
     });
 }
 
@@ -155,7 +203,7 @@ async fn one_name_with_many_records_has_one_founder() {
         Cluster::builder(&system, &node).join(["all:1"]).unwrap()
     });
     for cluster in &clusters {
-        timeout(secs(10), cluster.joined()).await.unwrap().unwrap();
+        timeout(secs(40), cluster.joined()).await.unwrap().unwrap();
         assert_eq!(cluster.oldest().unwrap().address, clusters[1].address());
     }
 

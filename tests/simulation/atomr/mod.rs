@@ -5,16 +5,19 @@
 //! ```
 //!
 //! * `world` starts nodes, and checks what must hold at every moment. `log` has what each node has published.
-//! * `cluster`, `founding` and `daemons` have single scenarios of membership, and `actors`, `asks` and `watches` those of actors.
+//! * `cluster`, `founding`, `supervised`, `admission` and `daemons` have single scenarios of membership, and
+//!   `actors`, `asks` and `watches` those of actors.
 //! * `schedules` draws random scenarios, in which actors run a `workload`.
 
 mod actors;
+mod admission;
 mod asks;
 mod cluster;
 mod daemons;
 mod founding;
 mod log;
 mod schedules;
+mod supervised;
 mod watches;
 mod workload;
 mod world;

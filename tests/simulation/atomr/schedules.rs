@@ -1,7 +1,8 @@
-//! Random schedules of joins, leaves, crashes, restarts, pauses and partitions, beside a backlog of tells and a
-//! [workload](super::workload) of actors.
+//! Random schedules of joins, leaves, crashes, crash loops, rollouts, wrong clocks, pauses, suspends, partitions and partial DNS
+//! answers, beside a backlog of tells and a [workload](super::workload) of actors.
 //!
-//! [`World`] checks removals and events throughout. A supervisor restarts each process that is removed. Half of the schedules spare a
+//! [`World`] checks removals, events and that no two processes are the oldest.
+//! A supervisor restarts each process that is removed. Half of the schedules spare a
 //! majority of the hosts and the links between them. The others spare nothing, so the whole cluster may end and be founded again.
 
 use std::collections::BTreeSet;
@@ -18,15 +19,20 @@ use super::secs;
 use super::workload;
 use super::world::{CLUSTER, Recipe, World, address};
 
-const SEED_HOSTS: [usize; 2] = [0, 1];
+const SEED_HOSTS: [usize; 3] = [0, 1, 2];
 const STEP: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone)]
 enum Action {
     Start(usize),
+    /// The next process on this host has its clock set back.
+    SetClockBack(usize),
     Leave(usize),
     Crash(usize),
     Pause(usize, Duration),
+    Suspend(usize, Duration),
+    /// The resolver of this host returns only these seeds, or all again.
+    Answer(usize, Option<Vec<usize>>),
     /// Drops the packets from the first host of each pair to the second.
     Break(Vec<(usize, usize)>),
     Heal(Vec<(usize, usize)>),
@@ -39,6 +45,8 @@ struct Schedule {
     first: usize,
     /// The hosts `0..spared` have no faults, and neither have the links between them.
     spared: usize,
+    /// Whether the seeds are the records of one name.
+    has_one_name: bool,
     link: Link,
     /// The first host floods the second with tells, on a slow link.
     backlog: (usize, usize),
@@ -55,7 +63,9 @@ impl Schedule {
         let first = random.between(spared.max(2) as u64, hosts as u64) as usize;
         let link = Link::new().delay(random.millis(1, 50)).loss(random.pick(&[0.0, 0.0, 0.01]));
         let backlog = random.pair(first);
-        let mut schedule = Self { hosts, first, spared, link, backlog, actions: Vec::new() };
+        let has_one_name = random.chance(0.3);
+        let mut schedule =
+            Self { hosts, first, spared, has_one_name, link, backlog, actions: Vec::new() };
         let span = random.pick(&[5_000, 30_000, 60_000]);
         for host in first..hosts {
             schedule.actions.push((random.millis(0, span), Action::Start(host)));
@@ -73,18 +83,46 @@ impl Schedule {
         // Most faults last about as long as the lease, or as the time until a removal.
         let (shortest, longest) = random.pick(&[(0, 5_000), (15_000, 30_000), (5_000, 45_000)]);
         let lasts = random.millis(shortest, longest);
-        match random.below(7) {
+        match random.below(11) {
             kind @ (0 | 1) => {
                 let action = if kind == 0 { Action::Leave(victim) } else { Action::Crash(victim) };
                 self.actions.push((at, action));
+                if random.chance(0.2) {
+                    self.actions.push((at, Action::SetClockBack(victim)));
+                }
                 // Without its seeds, a cluster can neither be joined nor founded.
                 if SEED_HOSTS.contains(&victim) || random.chance(0.7) {
                     self.actions.push((at + lasts, Action::Start(victim)));
                 }
             }
-            2 => {
-                self.actions.push((at, Action::Pause(victim, lasts)));
+            kind @ (2 | 7) => {
+                let stop = if kind == 2 { Action::Pause } else { Action::Suspend };
+                self.actions.push((at, stop(victim, lasts)));
                 self.actions.push((at + lasts, Action::Heal(Vec::new())));
+            }
+            // A crash loop, or short-lived members.
+            8 => {
+                let life = random.millis(1_000, 10_000);
+                for round in 0..random.between(2, 6) as u32 {
+                    let at = at + (life + secs(2)) * round;
+                    self.actions.extend([
+                        (at, Action::Crash(victim)),
+                        (at + secs(2), Action::Start(victim)),
+                    ]);
+                }
+            }
+            // A rollout without `leave`.
+            9 => {
+                for (host, step) in (victim..self.hosts).take(5).zip(0..) {
+                    let at = at + secs(5) * step;
+                    self.actions
+                        .extend([(at, Action::Crash(host)), (at + lasts / 4, Action::Start(host))]);
+                }
+            }
+            10 => {
+                let answer = Vec::from_iter(SEED_HOSTS.into_iter().filter(|_| random.chance(0.4)));
+                self.actions.push((at, Action::Answer(victim, Some(answer))));
+                self.actions.push((at + lasts.min(secs(30)), Action::Answer(victim, None)));
             }
             kind => {
                 let size = random.unit();
@@ -119,17 +157,22 @@ struct Run {
     pending_starts: BTreeSet<usize>,
     leaving: BTreeSet<usize>,
     hosts: usize,
+    clocks_behind: BTreeSet<usize>,
+    /// How many links are broken, and until when nodes may miss each other although none is.
+    broken: usize,
+    unsettled_until: Instant,
+    /// When a process was last the oldest.
+    had_oldest: Instant,
 }
 
 impl Run {
-    fn process_on(&self, host: usize) -> Option<usize> {
-        self.world.running().into_iter().find(|process| self.world[*process].host == host)
-    }
-
     async fn start(&mut self, host: usize) {
-        if self.process_on(host).is_some() {
+        if self.world.on_host(host).is_some() {
             self.pending_starts.insert(host);
             return;
+        }
+        if self.clocks_behind.remove(&host) {
+            self.world.next_incarnation = Some(1_000_000 - self.world.processes.len() as u64);
         }
         let process = self.world.start_now(host, self.recipe).await;
         if matches!(self.recipe, Recipe::Cluster(_)) {
@@ -152,8 +195,15 @@ impl Run {
         let simulation = self.world.simulation.clone();
         match *action {
             Action::Start(host) => self.start(host).await,
+            Action::SetClockBack(host) => _ = self.clocks_behind.insert(host),
+            Action::Answer(host, ref answer) => self.world.set_answer(host, answer.as_deref()),
+            Action::Suspend(host, time) if matches!(self.recipe, Recipe::Cluster(_)) => {
+                self.faulty.insert(host);
+                self.unsettle(time);
+                self.world.on_host(host).into_iter().for_each(|it| self.world.suspend(it, time));
+            }
             Action::Leave(host) => {
-                let Some(process) = self.process_on(host) else { return };
+                let Some(process) = self.world.on_host(host) else { return };
                 self.leaving.insert(process);
                 if matches!(self.recipe, Recipe::Daemon) {
                     return self.world[process].daemon().leave(self.world[process].address());
@@ -163,28 +213,51 @@ impl Run {
             }
             Action::Crash(host) => {
                 self.faulty.insert(host);
-                self.process_on(host).into_iter().for_each(|process| self.world.crash(process));
+                self.world.on_host(host).into_iter().for_each(|process| self.world.crash(process));
             }
-            Action::Pause(host, time) => {
+            Action::Pause(host, time) | Action::Suspend(host, time) => {
+                self.unsettle(time);
                 self.faulty.insert(host);
                 simulation.pause(&address(host), time);
             }
             Action::Break(ref links) => {
+                self.broken += links.len();
                 for &(from, to) in links {
                     self.faulty.extend([from, to]);
                     simulation.partition_one_way(&address(from), &address(to));
                 }
             }
             Action::Heal(ref links) => {
+                self.broken -= links.len();
+                self.unsettle(Duration::ZERO);
                 links.iter().for_each(|(a, b)| simulation.heal(&address(*a), &address(*b)));
             }
         }
+    }
+
+    fn unsettle(&mut self, time: Duration) {
+        self.unsettled_until = self.unsettled_until.max(Instant::now() + time + secs(5));
+    }
+
+    /// Notes the manual's limit: most seeds are outside the cluster, and may be cut off from it. Fails if a spared majority has had no
+    /// oldest member for a minute.
+    fn check_oldest(&mut self, spared: usize) {
+        let (world, now) = (&mut self.world, Instant::now());
+        let members = world.members();
+        let inside = members.iter().filter(|it| SEED_HOSTS.contains(&world[**it].host)).count();
+        let may_be_cut_off = self.broken > 0 || now < self.unsettled_until;
+        world.is_beyond_limit |= inside < 2 && !members.is_empty() && may_be_cut_off;
+        if members.iter().any(|it| world[*it].oldest() == Some(*it)) {
+            self.had_oldest = now;
+        }
+        assert!(spared == 0 || now < self.had_oldest + secs(60), "no oldest\n{}", world.describe());
     }
 
     /// Lets time pass, and supervises the processes.
     async fn run_until(&mut self, end: Instant, spared: usize) {
         while Instant::now() < end {
             self.world.run(STEP.min(end - Instant::now())).await;
+            self.check_oldest(spared);
             for process in self.world.running() {
                 let Some(removal) = self.world[process].removal() else { continue };
                 let host = self.world[process].host;
@@ -223,11 +296,9 @@ async fn run(seed: u64, recipe: Recipe) {
     workload::reset();
     let mut world = World::on(seed, schedule.link.clone(), &SEED_HOSTS);
     world.checks_daemons = true;
-    // The simulation applies faults only to addresses that it knows.
-    for host in 0..schedule.hosts {
-        let config = cluster_quic::Config::builder("sys").build().unwrap();
-        let node = world.simulation.start(config, address(host).host()).unwrap();
-        world.simulation.crash(node.address());
+    world.register(schedule.hosts.max(SEED_HOSTS.len()));
+    if schedule.has_one_name {
+        world.seed_by_name(&SEED_HOSTS);
     }
     let (from, to) = schedule.backlog;
     world.simulation.set_link(&address(from), &address(to), schedule.link.clone().rate(50_000));
@@ -240,11 +311,17 @@ async fn run(seed: u64, recipe: Recipe) {
         pending_starts: BTreeSet::new(),
         leaving: BTreeSet::new(),
         hosts: schedule.hosts,
+        clocks_behind: BTreeSet::new(),
+        broken: 0,
+        unsettled_until: Instant::now(),
+        had_oldest: Instant::now(),
     };
     for host in 0..schedule.first {
         run.start(host).await;
     }
-    run.world.settle(secs(20)).await;
+    let founding = if schedule.has_one_name { secs(35) } else { secs(0) };
+    run.world.settle(founding + secs(20)).await;
+    run.had_oldest = Instant::now();
 
     let begin = Instant::now();
     for (at, action) in &schedule.actions {
@@ -252,7 +329,7 @@ async fn run(seed: u64, recipe: Recipe) {
         run.apply(action).await;
     }
     workload::stop_sending();
-    run.run_until(Instant::now() + secs(60), schedule.spared).await;
+    run.run_until(Instant::now() + founding + secs(60), schedule.spared).await;
     let (world, running) = (&run.world, run.world.running());
     assert!(world.agree(&running), "the members disagree\n{}", world.describe());
     let oldest = BTreeSet::from_iter(running.iter().map(|process| world[*process].oldest()));

@@ -3,6 +3,7 @@
 //! Each process has its number as its only role, so an event says which process it is about.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::ops::Index;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -49,12 +50,12 @@ pub(super) struct Process {
     pub(super) tasks: JoinSet<()>,
     /// When it crashed or shut down.
     pub(super) ended: Option<Instant>,
+    /// The end of its last suspend.
+    wakes: Option<Instant>,
     engine: Option<Engine>,
     log: Arc<Mutex<Log>>,
     /// How many of its events have been checked.
     checked: usize,
-    /// Processes that have listed each other have the same number here.
-    lineage: usize,
     _subscription: SubscriptionHandle,
 }
 
@@ -99,6 +100,11 @@ impl Process {
         }
     }
 
+    /// Why it has not joined.
+    pub(super) async fn waits_for(&self) -> String {
+        self.cluster().joined_within(Duration::ZERO).await.unwrap_err().to_string()
+    }
+
     /// The names of the events that it has published about `process`.
     pub(super) fn events_about(&self, process: usize) -> Vec<&'static str> {
         self.timed_events_about(process).into_iter().map(|(_, name)| name).collect()
@@ -129,6 +135,13 @@ pub(super) fn address(host: usize) -> Address {
     Address::new("sys", host_name(host), 1).unwrap()
 }
 
+/// A DNS name for many hosts.
+const POOL: &str = "pool";
+
+fn ips(hosts: &[usize]) -> Vec<IpAddr> {
+    hosts.iter().map(|host| IpAddr::from([198, 18, 0, *host as u8 + 1])).collect()
+}
+
 pub(super) struct World {
     pub(super) simulation: Simulation,
     pub(super) random: Random,
@@ -140,6 +153,13 @@ pub(super) struct World {
     pub(super) next_incarnation: Option<u64>,
     /// The time for `down_lost_members`.
     pub(super) down_after: Duration,
+    /// Runs on each node before it joins.
+    pub(super) prepare: fn(&ClusterTransport),
+    /// Restarts each process with this recipe, 2 s after its removal.
+    pub(super) supervisor: Option<Recipe>,
+    /// Whether the scenario has left what the manual guarantees, so that two processes may be the oldest.
+    pub(super) is_beyond_limit: bool,
+    restarts: Vec<(Instant, usize)>,
     has_had_daemons: bool,
     begin: Instant,
 }
@@ -166,6 +186,10 @@ impl World {
             checks_daemons: false,
             next_incarnation: None,
             down_after: secs(60),
+            prepare: |_| {},
+            supervisor: None,
+            is_beyond_limit: false,
+            restarts: Vec::new(),
             has_had_daemons: false,
             begin: Instant::now(),
         }
@@ -173,13 +197,63 @@ impl World {
 
     /// A cluster of the processes `0..size`, each on the host of its number. The first two are the seeds.
     pub(super) async fn formed(seed: u64, size: usize, recipe: Recipe) -> Self {
-        let mut world = Self::new(seed, &[0, 1]);
+        Self::new(seed, &[0, 1]).form(size, recipe).await
+    }
+
+    /// Starts the processes `0..size` in order, each when the one before has joined.
+    pub(super) async fn form(mut self, size: usize, recipe: Recipe) -> Self {
         for host in 0..size {
-            world.start(host, recipe).await;
-            world.settle(secs(20)).await;
+            self.start(host, recipe).await;
+            self.settle(secs(40)).await;
         }
-        world.run(secs(10)).await;
+        self.run(secs(10)).await;
+        self
+    }
+
+    /// Its only seed is [`POOL`], with a record for each of the hosts `0..hosts`.
+    pub(super) fn with_one_name(seed: u64, hosts: usize) -> Self {
+        let mut world = Self::new(seed, &[]);
+        world.register(hosts);
+        world.seed_by_name(&Vec::from_iter(0..hosts));
         world
+    }
+
+    /// Gives the hosts `0..hosts` their [`ips`]. The simulation applies faults only to addresses that it knows.
+    pub(super) fn register(&self, hosts: usize) {
+        for host in 0..hosts {
+            let config = Config::builder("sys").build().unwrap();
+            self.simulation
+                .crash(self.simulation.start(config, &host_name(host)).unwrap().address());
+        }
+    }
+
+    pub(super) fn seed_by_name(&mut self, hosts: &[usize]) {
+        self.seeds = vec![format!("{POOL}:1")];
+        self.simulation.set_records(POOL, Some(ips(hosts)));
+    }
+
+    /// Makes the resolver of `host` return only these hosts for [`POOL`], or all again.
+    pub(super) fn set_answer(&self, host: usize, answer: Option<&[usize]>) {
+        self.simulation.set_records_for(&host_name(host), POOL, answer.map(|it| Some(ips(it))));
+    }
+
+    /// Needs hosts that have their [`ips`].
+    pub(super) fn bytes_sent(&self, from: usize, to: usize) -> u64 {
+        let (network, ips) = (self.simulation.network(), ips(&[from, to]));
+        network.counts(network.pipe_between((ips[0], 1).into(), (ips[1], 1).into())).bytes
+    }
+
+    pub(super) fn on_host(&self, host: usize) -> Option<usize> {
+        self.running().into_iter().find(|process| self[*process].host == host)
+    }
+
+    /// Stops the membership and the network of a process.
+    pub(super) fn suspend(&mut self, process: usize, time: Duration) {
+        let process = &mut self.processes[process];
+        let wakes = process.wakes.unwrap_or(self.begin).max(Instant::now()) + time;
+        process.wakes = Some(wakes + STEP);
+        process.cluster().suspend(time);
+        self.simulation.pause(process.node.address(), time);
     }
 
     /// Starts a process after a random part of a second, and returns its number.
@@ -196,6 +270,7 @@ impl World {
             config = config.incarnation(incarnation);
         }
         let node = self.simulation.start(config.build().unwrap(), &host_name(host)).unwrap();
+        (self.prepare)(&node);
         let (bus, log) = (ClusterEventBus::new(), Arc::<Mutex<Log>>::default());
         let recorded = Arc::clone(&log);
         let subscription = bus.subscribe(move |event| recorded.lock().unwrap().record(event));
@@ -241,10 +316,10 @@ impl World {
             sink,
             tasks,
             ended: None,
+            wakes: None,
             engine: Some(engine),
             log,
             checked: 0,
-            lineage: number,
             _subscription: subscription,
         });
         number
@@ -317,6 +392,23 @@ impl World {
             if let Err(violation) = self.check() {
                 panic!("{violation}\n{}", self.describe());
             }
+            if let Some(recipe) = self.supervisor {
+                self.supervise(recipe).await;
+            }
+        }
+    }
+
+    async fn supervise(&mut self, recipe: Recipe) {
+        for process in self.running() {
+            if self[process].removal().is_some() {
+                self.crash(process);
+                self.restarts.push((Instant::now() + secs(2), self[process].host));
+            }
+        }
+        for (_, host) in
+            Vec::from_iter(self.restarts.extract_if(.., |(at, _)| *at <= Instant::now()))
+        {
+            self.start_now(host, recipe).await;
         }
     }
 
@@ -329,9 +421,9 @@ impl World {
             self.check_new_events(process)?;
         }
         let is_oldest = |process: &&usize| matches!(&self[**process].engine, Some(Engine::Cluster(it)) if it.is_oldest());
-        let lineages = Vec::from_iter(running.iter().filter(is_oldest).map(|it| self[*it].lineage));
-        if BTreeSet::from_iter(&lineages).len() < lineages.len() {
-            return Err("a cluster has two oldest members".into());
+        let oldest = Vec::from_iter(running.iter().filter(is_oldest));
+        if oldest.len() > 1 && !self.is_beyond_limit {
+            return Err(format!("{oldest:?} are all the oldest"));
         }
         Ok(())
     }
@@ -342,13 +434,11 @@ impl World {
         self.processes[process].checked += events.len();
         for (at, (name, member)) in events.iter().filter_map(|(at, it)| Some((at, about(it)?))) {
             let subject = number(member);
-            let (from, to) = (self[subject].lineage, self[process].lineage);
-            self.processes
-                .iter_mut()
-                .filter(|it| it.lineage == from)
-                .for_each(|it| it.lineage = to);
             let ends = [self[subject].ended, self[subject].removed(subject)];
-            if name == "removed" && !ends.iter().flatten().any(|end| end <= at) {
+            let cannot_know = self.is_beyond_limit
+                || self[subject].events_about(subject).is_empty()
+                || self[subject].wakes.is_some_and(|wakes| *at <= wakes);
+            if name == "removed" && !cannot_know && !ends.iter().flatten().any(|end| end <= at) {
                 return Err(format!(
                     "{process} has removed {subject}, which still counts itself a member"
                 ));

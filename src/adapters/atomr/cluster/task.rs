@@ -4,96 +4,134 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Instant;
 
 use atomr_cluster::{ClusterEvent, ClusterEventBus, GossipPdu};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::Removal;
-use super::membership::{Membership, Stage};
-use super::view::View;
-use crate::adapters::atomr::send_pdu;
+use super::admission::Admission;
+use super::census::CensusTaker;
+use super::clock::Clock;
+use super::listing::Listing;
+use super::protocol::{Census, Membership, Obstacle, ProcessId, Record, Stage, Time};
+use super::{Removal, envelope};
+use crate::adapters::atomr::{notices, send_pdu};
 use crate::error::AssociationError;
 use crate::messaging::sink::Gossip;
 use crate::telemetry::event::Event;
 use crate::telemetry::stats::PeerState;
+use crate::transport::ClusterTransport;
 use crate::transport::seeds::Seeds;
-use crate::transport::{ClusterTransport, WeakTransport};
 use crate::util::sync::Mutex;
-use crate::wire::address::{Address, Incarnation};
+use crate::wire::address::Address;
 
 pub(super) enum Command {
     Leave,
-    Down(Address, Incarnation),
+    Found,
+    Down(ProcessId),
+    /// Stops the task for this time.
+    #[cfg(feature = "simulation")]
+    Suspend(std::time::Duration),
 }
 
-/// A view, and the events that lead to it.
-type Update = (View, Vec<ClusterEvent>);
+/// A listing, and the events that lead to it.
+type Update = (Listing, Vec<ClusterEvent>);
+
+/// What the application reads without waiting for its runtime.
+#[derive(Debug)]
+pub(super) struct Tenure {
+    pub(super) clock: Clock,
+    /// Until when this node is certainly the oldest member. It passes even if the driver does not run, as in a paused process.
+    pub(super) oldest_until: Mutex<Option<Time>>,
+}
 
 pub(super) struct Driver {
     pub(super) membership: Membership,
-    pub(super) transport: WeakTransport,
-    pub(super) view: View,
+    pub(super) admission: Admission,
+    /// Keeps the node alive until the membership has said farewell.
+    pub(super) transport: ClusterTransport,
+    pub(super) listing: Listing,
     pub(super) updates: mpsc::UnboundedSender<Update>,
-    /// Until when this node is certainly up. It passes if this task does not run, as in a paused process.
-    pub(super) up_until: Arc<Mutex<Option<Instant>>>,
-}
-
-pub(super) fn now() -> Instant {
-    tokio::time::Instant::now().into_std()
+    pub(super) tenure: Arc<Tenure>,
 }
 
 impl Driver {
     /// Runs until the membership has ended.
     pub(super) fn run(
         mut self,
-        transport: &ClusterTransport,
         mut seeds: Seeds,
         mut gossip: mpsc::Receiver<Gossip<GossipPdu>>,
         mut commands: mpsc::UnboundedReceiver<Command>,
     ) -> impl Future<Output = ()> + use<> {
-        let mut events = transport.events();
-        let shutting_down = transport.node().shutting_down();
+        let mut events = self.transport.events();
+        let shutting_down = self.transport.node().shutting_down();
+        let last_gossip = self.transport.node().last_gossip.subscribe();
         async move {
-            let mut shutting_down = pin!(shutting_down);
+            let (_last_gossip, mut shutting_down) = (last_gossip, pin!(shutting_down));
+            let mut census = CensusTaker::default();
             let mut ticks = interval(self.membership.own.lease.heartbeat_interval());
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            while !matches!(self.membership.stage, Stage::Ended { .. }) {
-                let membership = &mut self.membership;
-                let before = summary(membership);
-                let mut has_ticked = false;
+            while !self.membership.has_ended() {
+                let Self { membership, admission, transport, tenure, .. } = &mut self;
+                let now = || tenure.clock.now();
                 // The tick comes before the gossip, so that a process that resumes checks its lease first.
                 tokio::select! {
                     biased;
                     () = &mut shutting_down => membership.end(now(), Removal::ShutDown),
                     _ = ticks.tick() => {
-                        let is_seeking = matches!(membership.stage, Stage::Seeking { .. });
-                        let may_found = is_seeking && seeds.is_this_node_lowest() && !is_refused(&self.transport);
-                        membership.tick(now(), may_found);
-                        has_ticked = true;
+                        let census = match membership.stage {
+                            Stage::Outside => census.take(now(), &seeds, transport),
+                            _ => Census::default(),
+                        };
+                        admission.tick(transport);
+                        membership.tick(now(), &census);
+                        membership.has_news = true;
                     }
-                    command = commands.recv(), if may_leave(membership) => match command {
-                        Some(Command::Down(member, incarnation)) => membership.down(now(), &member, incarnation),
-                        // Dropping the last handle leaves too.
-                        Some(Command::Leave) | None => membership.leave(now()),
+                    command = commands.recv() => match command {
+                        Some(Command::Leave) => {
+                            let is_first = membership.stage == Stage::Member;
+                            membership.leave(now());
+                            if is_first {
+                                ticks.reset();
+                            }
+                        }
+                        Some(Command::Found) => membership.order_founding(),
+                        Some(Command::Down(member)) => membership.down(now(), member),
+                        #[cfg(feature = "simulation")]
+                        Some(Command::Suspend(time)) => tokio::time::sleep(time).await,
+                        // The last handle was dropped, and the node may end with it.
+                        None => membership.end(now(), Removal::Left),
                     },
                     Some(event) = events.recv() => self.on_event(event),
-                    Some(seed) = seeds.absent(|seed| membership.table.is_active(seed)) => membership.ping(now(), &seed),
-                    Some(Gossip { from, message }) = gossip.recv() => self.on_gossip(&from, message),
+                    Some(seed) = seeds.absent(|seed| membership.lists(seed)) => membership.greet(now(), &seed),
+                    Some((from, message)) = admission.next(transport) => membership.receive(now(), &from, message),
+                    Some(Gossip { from, message }) = gossip.recv() => self.on_gossip(&from, &message),
                 }
-                if has_ticked || summary(&self.membership) != before {
-                    self.publish(has_ticked);
+                if std::mem::take(&mut self.membership.has_news) {
+                    self.publish();
                 }
                 self.send();
             }
         }
     }
 
-    fn on_gossip(&mut self, from: &Address, pdu: GossipPdu) {
-        let peer = self.transport.upgrade().and_then(|transport| transport.registry().get(from));
-        if let Some(incarnation) = peer.and_then(|peer| peer.status().incarnation) {
-            self.membership.on_gossip(now(), from, incarnation, pdu);
+    fn on_gossip(&mut self, from: &Address, pdu: &GossipPdu) {
+        let now = self.tenure.clock.now();
+        match envelope::unwrap(pdu) {
+            Some(Ok(message)) => {
+                if let Some(message) = self.admission.admit(&self.transport, from, message) {
+                    self.membership.receive(now, from, message);
+                }
+            }
+            Some(Err(error)) => {
+                if self.transport.node().may_log(std::time::Instant::now()) {
+                    tracing::warn!(peer = %from, %error, "dropping a membership message");
+                }
+            }
+            None => match notices::refusal(self.transport.address(), from, pdu) {
+                Some(refusal) => send_pdu(&self.transport, from, &refusal),
+                None => self.membership.on_foreign(now, from),
+            },
         }
     }
 
@@ -103,72 +141,59 @@ impl Driver {
         else {
             return;
         };
-        let stats = self.transport.upgrade().and_then(|transport| transport.peer_stats(&peer));
         // If the peer is connected again, the event was about its previous process.
+        let stats = self.transport.peer_stats(&peer);
         let Some(stats) = stats.filter(|stats| stats.state != PeerState::Connected) else { return };
+        let now = self.tenure.clock.now();
         match (reason, stats.incarnation) {
             (AssociationError::Goodbye, Some(incarnation)) => {
-                self.membership.on_goodbye(now(), &peer, incarnation);
+                self.membership.on_goodbye(now, &peer, incarnation);
             }
             // The error is the same if this node has quarantined the peer.
             (AssociationError::Quarantined, _) if stats.quarantined.is_none() => {
-                self.membership.on_quarantined_by(now(), &peer);
+                self.membership.on_quarantined_by(now, &peer);
             }
             _ => {}
         }
     }
 
-    fn publish(&mut self, has_checked_lease: bool) {
-        let own = &self.membership.own;
-        let before = self.view.clone();
-        let changes = self.view.update(now(), &self.membership);
-        if !self.view.is_up(&own.address) {
-            *self.up_until.lock() = None;
-        } else if has_checked_lease || !before.has_joined {
-            *self.up_until.lock() = Some(now() + own.lease.certain_for());
-        }
-        if self.view == before {
+    fn publish(&mut self) {
+        *self.tenure.oldest_until.lock() = self.membership.oldest_until();
+        let before = self.listing.clone();
+        let changes = self.listing.update(self.tenure.clock.now(), &self.membership);
+        if self.listing == before {
             return;
         }
-        log(&changes.events, self.view.removal.filter(|_| before.removal.is_none()));
-        let _ = self.updates.send((self.view.clone(), changes.events));
-        let Some(transport) = self.transport.upgrade() else { return };
-        for (address, incarnation) in changes.downed {
-            let Ok(peer) = transport.peer(&address) else { continue };
-            // A successor whose clock is behind would be refused too.
-            if !peer.is_connected() || peer.stats().incarnation >= Some(incarnation) {
+        log(&changes.events, &before, &self.listing);
+        let _ = self.updates.send((self.listing.clone(), changes.events));
+        for Record { address, incarnation, .. } in changes.downed {
+            let Ok(peer) = self.transport.peer(&address) else { continue };
+            // A lower one that this node has met may be a successor whose clock is behind.
+            if peer.stats().incarnation.is_none_or(|met| met >= incarnation) {
                 peer.quarantine(incarnation);
             }
         }
     }
 
     fn send(&mut self) {
-        let outbox = self.membership.outbox.drain(..);
-        if let Some(transport) = self.transport.upgrade() {
-            outbox.for_each(|(to, pdu)| send_pdu(&transport, &to, &pdu));
+        let shows_context = self.admission.has_check(&self.transport);
+        for (receivers, message) in self.membership.outbox.drain(..) {
+            let pdu = match envelope::wrap(self.transport.address(), &message) {
+                Ok(pdu) => pdu,
+                Err(error) => return tracing::error!(%error, "cannot encode a membership message"),
+            };
+            for to in receivers {
+                send_pdu(&self.transport, &to, &pdu);
+                // Only seeds, members and admitted nodes get a message, and their check may want this node's token.
+                if let Some(peer) = self.transport.registry().get(&to).filter(|_| shows_context) {
+                    peer.send_context();
+                }
+            }
         }
     }
 }
 
-/// Whether a peer knows a later incarnation of this node, as after a restart with the clock set back. Then there is a cluster.
-fn is_refused(transport: &WeakTransport) -> bool {
-    use AssociationError::{Outdated, Quarantined, Stale};
-    let peers = transport.upgrade().map(|transport| transport.peers()).unwrap_or_default();
-    let mut unconnected = peers.iter().filter(|peer| peer.state != PeerState::Connected);
-    unconnected
-        .any(|peer| matches!(peer.last_error, Some(Outdated(_) | Quarantined | Stale { .. })))
-}
-
-fn may_leave(membership: &Membership) -> bool {
-    matches!(membership.stage, Stage::Seeking { .. } | Stage::Member)
-}
-
-/// Changes whenever a message changes the view.
-fn summary(membership: &Membership) -> (u64, usize, Stage) {
-    (membership.table.version(), membership.unreachable.len(), membership.stage)
-}
-
-fn log(events: &[ClusterEvent], removal: Option<Removal>) {
+fn log(events: &[ClusterEvent], before: &Listing, listing: &Listing) {
     for event in events {
         match event {
             ClusterEvent::UnreachableMember(it) => {
@@ -184,7 +209,14 @@ fn log(events: &[ClusterEvent], removal: Option<Removal>) {
             _ => {}
         }
     }
-    match removal {
+    match listing.obstacle.as_ref().filter(|_| listing.obstacle != before.obstacle) {
+        Some(reason @ (Obstacle::Discovery(_) | Obstacle::Founder(_) | Obstacle::Admission)) => {
+            tracing::info!(%reason, "waiting to join a cluster");
+        }
+        Some(reason) => tracing::warn!(%reason, "waiting to join a cluster"),
+        None => {}
+    }
+    match listing.removal.filter(|_| before.removal.is_none()) {
         None | Some(Removal::Left | Removal::ShutDown) => {}
         Some(reason) => {
             tracing::warn!(%reason, "this node is no member any more, and must restart to join again")
@@ -192,16 +224,16 @@ fn log(events: &[ClusterEvent], removal: Option<Removal>) {
     }
 }
 
-/// Shows each view to the application, and publishes its events.
+/// Shows each listing to the application, and publishes its events.
 pub(super) async fn publish(
     mut updates: mpsc::UnboundedReceiver<Update>,
-    views: watch::Sender<View>,
+    listings: watch::Sender<Listing>,
     bus: ClusterEventBus,
 ) {
-    while let Some((view, events)) = updates.recv().await {
-        // Subscribers see the new view, but waiting tasks are woken only after the events.
-        views.send_if_modified(|shown| {
-            *shown = view;
+    while let Some((listing, events)) = updates.recv().await {
+        // Subscribers see the new listing, but waiting tasks are woken only after the events.
+        listings.send_if_modified(|shown| {
+            *shown = listing;
             false
         });
         for event in events {
@@ -209,6 +241,6 @@ pub(super) async fn publish(
                 tracing::error!("a subscriber of the cluster's events has panicked");
             }
         }
-        views.send_modify(|_| {});
+        listings.send_modify(|_| {});
     }
 }

@@ -4,57 +4,61 @@
 //!
 //! | time | the member | the others |
 //! |---|---|---|
+//! | 3 to 5 s | | take its vote away |
 //! | 5 s | | report it unreachable |
 //! | 20 s | its lease expires, and it downs itself within a heartbeat | |
-//! | 24 s | | accuse it, and mark it down once they know that enough others do |
-//! | 26 s | | remove it |
+//! | 23 to 26 s | | remove it |
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub(super) const RANGE: RangeInclusive<Duration> =
+pub(crate) const RANGE: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(600);
 
 const HEARTBEATS_PER_LEASE: u32 = 20;
 const MAX_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Each member has its own, and the others judge it by that one. So the setting can change node by node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "Duration", into = "Duration")]
-pub(super) struct Lease(Duration);
+pub(crate) struct Lease(Duration);
 
 impl Lease {
-    pub(super) const DEFAULT: Self = Self(Duration::from_secs(20));
+    pub(crate) const DEFAULT: Self = Self(Duration::from_secs(20));
 
-    pub(super) fn length(self) -> Duration {
+    pub(crate) fn length(self) -> Duration {
         self.0
     }
 
-    pub(super) fn heartbeat_interval(self) -> Duration {
+    pub(crate) fn heartbeat_interval(self) -> Duration {
         (self.0 / HEARTBEATS_PER_LEASE).min(MAX_HEARTBEAT_INTERVAL)
     }
 
-    /// For how long an accusation counts, from the time of the ping that it responds to.
-    pub(super) fn accusation_lifetime(self) -> Duration {
+    /// The silence after which a ping is overdue.
+    pub(super) fn noticeable_silence(self) -> Duration {
+        3 * self.heartbeat_interval() / 2
+    }
+
+    /// The silence after which a member loses its vote.
+    pub(super) fn suspicious_silence(self) -> Duration {
         3 * self.heartbeat_interval()
     }
 
-    /// The silence after which a member is accused. Accusations that count together are made up to their lifetime apart. So the
-    /// member has lacked the support of all its accusers at once for a whole heartbeat interval, in which it checks its lease.
+    /// The silence after which the application hears of it.
+    pub(super) fn unreachable_silence(self) -> Duration {
+        5 * self.heartbeat_interval()
+    }
+
+    /// The silence after which a member is removed. It notices the end of its lease at its next heartbeat.
     pub(super) fn fatal_silence(self) -> Duration {
-        self.0 + self.accusation_lifetime() + self.heartbeat_interval()
+        self.0 + self.heartbeat_interval() + self.removal_margin()
     }
 
     /// The time that a downed member gets to stop its work, before the others remove it and take that work over.
     pub(super) fn removal_margin(self) -> Duration {
         2 * self.heartbeat_interval()
-    }
-
-    /// For how long after a successful check of its lease no other member removes this one for its silence.
-    pub(super) fn certain_for(self) -> Duration {
-        self.heartbeat_interval() + self.removal_margin()
     }
 }
 

@@ -1,7 +1,6 @@
-//! [`View`]: the membership as the application sees it, and the events that lead from one view to the next.
+//! [`Listing`]: the membership as the application sees it, and the events that lead from one listing to the next.
 
-use std::collections::BTreeMap;
-use std::time::Instant;
+use std::collections::{BTreeMap, BTreeSet};
 
 use atomr_cluster::{
     ClusterEvent, DaemonSnapshot, Member, MemberStatus, MembershipState, elect_leader, is_converged,
@@ -9,15 +8,16 @@ use atomr_cluster::{
 use atomr_core::actor::Address as AtomrAddress;
 
 use super::Removal;
-use super::membership::{Membership, Stage};
-use super::table::{Entry, Phase, Process};
-use crate::wire::address::{Address, Incarnation};
+use super::protocol::{Membership, Obstacle, Phase, Record, Stage, Time};
+use crate::wire::address::Address;
 
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct View {
+pub(super) struct Listing {
     pub(super) members: BTreeMap<Address, Listed>,
     /// Whether this node has been up.
     pub(super) has_joined: bool,
+    /// Why it has not, while it tries.
+    pub(super) obstacle: Option<Obstacle>,
     pub(super) removal: Option<Removal>,
     /// Once the node has ended: whether a member has confirmed that it left.
     pub(super) is_confirmed: Option<bool>,
@@ -28,30 +28,38 @@ pub(super) struct View {
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Listed {
     pub(super) member: Member,
-    pub(super) process: Process,
+    pub(super) record: Record,
     is_reachable: bool,
 }
 
-/// What has happened between two views.
+/// What has happened between two listings.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     pub(super) events: Vec<ClusterEvent>,
     /// The other processes that were removed without having left.
-    pub(super) downed: Vec<(Address, Incarnation)>,
+    pub(super) downed: Vec<Record>,
 }
 
-impl View {
+impl Listing {
     /// Catches up with `membership`. Before this node is a member, and after it has been one, the list does not change.
-    pub(super) fn update(&mut self, now: Instant, membership: &Membership) -> Changes {
+    pub(super) fn update(&mut self, now: Time, membership: &Membership) -> Changes {
         let own = &membership.own.address;
         let mut changes = Changes::default();
-        if membership.is_member() {
+        let is_member = matches!(membership.stage, Stage::Member | Stage::Leaving { .. });
+        if is_member && membership.lease_end.is_some() {
             self.update_members(now, membership, &mut changes);
-            self.has_joined |= self.is_up(own);
+            self.has_joined = true;
         } else if let Some(listed) = self.members.remove(own) {
-            let has_left = has_left(membership, own, &listed);
+            let has_left = matches!(
+                membership.stage,
+                Stage::Left { .. }
+                    | Stage::Removed { .. }
+                    | Stage::Ended { removal: Removal::Left | Removal::ShutDown, .. }
+            );
             listed.remove(has_left, &mut changes.events);
         }
+        let is_joining = !self.has_joined && !membership.has_ended();
+        self.obstacle = is_joining.then(|| membership.obstacle().clone());
         if !changes.events.is_empty() {
             let state = self.state(own);
             let to = elect_leader(&state);
@@ -65,7 +73,7 @@ impl View {
             }
         }
         match membership.stage {
-            Stage::Left { .. } => self.removal = Some(Removal::Left),
+            Stage::Left { .. } | Stage::Removed { .. } => self.removal = Some(Removal::Left),
             Stage::Ended { removal, is_confirmed } => {
                 self.removal = Some(removal);
                 self.is_confirmed = Some(is_confirmed);
@@ -76,41 +84,37 @@ impl View {
         changes
     }
 
-    fn update_members(&mut self, now: Instant, membership: &Membership, changes: &mut Changes) {
-        self.members.retain(|address, listed| {
-            let entry = membership.table.get(address);
-            let stays =
-                entry.is_some_and(|it| it.record.process == listed.process && it.is_listed(now));
-            if !stays {
-                let has_left = has_left(membership, address, listed);
-                if !has_left {
-                    changes.downed.push((address.clone(), listed.process.incarnation));
-                }
-                listed.clone().remove(has_left, &mut changes.events);
+    fn update_members(&mut self, now: Time, membership: &Membership, changes: &mut Changes) {
+        let Some(view) = &membership.view else { return };
+        let seated = BTreeSet::from_iter(membership.seats().iter().map(|seat| seat.record.id));
+        for (_, listed) in self.members.extract_if(.., |_, it| !seated.contains(&it.record.id)) {
+            // This node may have missed the view that has removed it. One that was shown as down stays so.
+            let has_left = match listed.member.status {
+                MemberStatus::Up => view.left.contains(&listed.record.id),
+                status => status == MemberStatus::Leaving,
+            };
+            if !has_left {
+                changes.downed.push(listed.record.clone());
             }
-            stays
-        });
+            listed.remove(has_left, &mut changes.events);
+        }
         // The oldest first, so that a subscriber never takes a younger member for the oldest.
-        let mut entries = Vec::from_iter(membership.table.all().filter(|it| it.is_listed(now)));
-        entries.sort_by(|a, b| Member::age_ordering(&a.as_up, &b.as_up));
-        for entry @ Entry { record, .. } in entries {
+        for seat in membership.seats() {
             let events = &mut changes.events;
-            let listed = self.members.entry(record.address.clone()).or_insert_with(|| {
-                let member = entry.as_up.copy_with_status(MemberStatus::Joining);
+            let listed = self.members.entry(seat.record.address.clone()).or_insert_with(|| {
+                let member = seat.member(MemberStatus::Joining);
                 events.push(ClusterEvent::MemberJoined(member.clone()));
-                Listed { member, process: record.process, is_reachable: true }
+                Listed { member, record: seat.record.clone(), is_reachable: true }
             });
-            listed.member.up_number = record.up_number;
-            match record.phase {
-                Phase::Joining => {}
+            let (phase, is_reachable) = membership.health(now, seat.record.id);
+            match phase {
                 Phase::Up => listed.advance(&[MemberStatus::Up], events),
                 Phase::Leaving => {
                     listed.advance(&[MemberStatus::Up, MemberStatus::Leaving], events)
                 }
-                _ => listed.advance(&[MemberStatus::Down], events),
+                Phase::Down => listed.advance(&[MemberStatus::Down], events),
             }
-            let is_reachable = !membership.unreachable.contains(&record.address);
-            if entry.is_active() && listed.is_reachable != is_reachable {
+            if phase != Phase::Down && listed.is_reachable != is_reachable {
                 listed.is_reachable = is_reachable;
                 events.push(match is_reachable {
                     true => ClusterEvent::ReachableMember(listed.member.clone()),
@@ -143,17 +147,6 @@ impl View {
         Member::sort_by_age(&mut state.members);
         state
     }
-}
-
-/// Whether a listed process has ended by leaving. One that was shown as down stays so.
-fn has_left(membership: &Membership, address: &Address, listed: &Listed) -> bool {
-    let record = membership.table.get(address).map(|entry| &entry.record);
-    let has_left = match record.filter(|record| record.process == listed.process) {
-        Some(record) => record.phase == Phase::Left,
-        // Its successor's record has overtaken the news of its end.
-        None => listed.member.status == MemberStatus::Leaving,
-    };
-    has_left && listed.member.status != MemberStatus::Down
 }
 
 impl Listed {

@@ -1,0 +1,284 @@
+//! [`Membership`]: one process's part in the membership protocol. It is a pure state machine, which gets the time and messages.
+//!
+//! The members agree on a sequence of numbered [`View`]s. Each view is chosen by the voters of the one before.
+//!
+//! * `founding` finds a cluster, or makes its view 0.
+//! * `heartbeats` renews this member's lease, and measures the silence of the others.
+//! * `planning` says what the next view should be, `quorum` who may choose it, and `consensus` runs Paxos to choose it.
+//! * `leaving` ends a membership.
+//!
+//! # Why only one process is the oldest
+//!
+//! A process acts as a member only while it holds a lease. It gets one from the time of a ping, if a winning set of its view's
+//! voters *supports* it in their acknowledgements. A view drops a running process only if a winning set has promised that it has not
+//! heard that process for longer than its lease. Two winning sets share a voter, and that one has withheld its support since.
+//!
+//! The two sets may belong to different views. So each view carries the silence that its choosers have proved, and a voter never
+//! reports more than that and the time since. A voter that has accepted a proposal supports nobody, so no old view grants a lease
+//! after its successor is chosen.
+//!
+//! A process never votes after a restart, because it has a new [`ProcessId`]. So nothing needs a disk, or a wall clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::adapters::atomr::cluster::Removal;
+use crate::wire::address::Address;
+
+mod consensus;
+mod founding;
+mod heartbeats;
+mod lease;
+mod leaving;
+mod message;
+mod planning;
+mod quorum;
+#[cfg(test)]
+mod tests;
+mod view;
+
+use consensus::{Acceptor, Round};
+use founding::Search;
+pub(super) use founding::{Census, Obstacle};
+use heartbeats::Contact;
+pub(super) use heartbeats::Phase;
+pub(super) use lease::{Lease, RANGE as LEASE_RANGE};
+pub(super) use message::Message;
+use message::{Body, Position};
+pub(super) use quorum::{KeepMajorityOrOldest, Voters};
+pub(super) use view::{ProcessId, Record, Seat, View};
+
+/// A time on this process's own clock.
+pub(super) type Time = Duration;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Stage {
+    /// It is in no view, as far as it knows.
+    Outside,
+    Member,
+    /// It is not the oldest any more, and gives the application time to stop its work.
+    Leaving {
+        until: Time,
+    },
+    /// It has asked to be removed, and votes until then.
+    Left {
+        until: Time,
+    },
+    /// Its view lacks it, and it waits until the members that it reaches have that view too.
+    Removed {
+        until: Time,
+    },
+    Ended {
+        removal: Removal,
+        is_confirmed: bool,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct Membership {
+    pub(super) own: Record,
+    pub(super) stage: Stage,
+    /// The latest that this process knows. An outsider has that of the cluster which it wants to join.
+    pub(super) view: Option<Arc<View>>,
+    /// When its lease ends. `None` before the first one.
+    pub(super) lease_end: Option<Time>,
+    /// Whether something has happened that the application should see.
+    pub(super) has_news: bool,
+    /// Each message with its receivers.
+    pub(super) outbox: Vec<(Vec<Address>, Message)>,
+    voters: Voters,
+    /// One for each member of the view, this one included.
+    contacts: BTreeMap<ProcessId, Contact>,
+    /// The outsiders that ask to join, each with the time of its request and the number of the view that it had then.
+    candidates: BTreeMap<Address, (Record, Time, u64)>,
+    acceptor: Acceptor,
+    round: Option<Round>,
+    /// When this member begins a round, unless another one does.
+    turn: Option<Time>,
+    /// Whether it has asked for a view since the last tick.
+    is_fetching: bool,
+    search: Search,
+}
+
+impl Membership {
+    pub(super) fn new(now: Time, own: Record, voters: Voters) -> Self {
+        Self {
+            own,
+            stage: Stage::Outside,
+            view: None,
+            lease_end: None,
+            has_news: false,
+            outbox: Vec::new(),
+            voters,
+            contacts: BTreeMap::new(),
+            candidates: BTreeMap::new(),
+            acceptor: Acceptor::default(),
+            round: None,
+            turn: None,
+            is_fetching: false,
+            search: Search::new(now),
+        }
+    }
+
+    /// Call this once in each heartbeat interval. `census` counts only for an outsider.
+    pub(super) fn tick(&mut self, now: Time, census: &Census) {
+        self.is_fetching = false;
+        if self.stage == Stage::Outside {
+            self.seek(now, census);
+        }
+        self.advance_leaving(now);
+        if self.is_seated() {
+            self.check_lease(now);
+        }
+        if self.is_seated() {
+            self.drive_round(now);
+        }
+        self.ping_all(now);
+    }
+
+    pub(super) fn receive(&mut self, now: Time, address: &Address, message: Message) {
+        if self.has_ended() {
+            return;
+        }
+        let Message { from, position, body } = message;
+        let sender = Sender { address, id: from, position };
+        if matches!(self.stage, Stage::Removed { .. }) {
+            return self.on_message_after_removal(now, sender);
+        }
+        if self.is_behind(position) && !matches!(body, Body::View(_) | Body::Farewell(_)) {
+            self.fetch(address);
+        }
+        match body {
+            Body::Ping(ping) => self.on_ping(now, sender, ping),
+            Body::Ack(ack) if ack.to == self.own.id => self.on_ack(now, sender, ack),
+            Body::Fetch if self.is_seated() => self.send_view(vec![address.clone()]),
+            Body::View(view) => self.on_view(now, view),
+            Body::Farewell(farewell) => self.on_farewell(now, sender, *farewell),
+            Body::Paxos(step) if self.is_seated() && self.shares_view(sender) => {
+                self.on_paxos(now, sender, step);
+            }
+            Body::Ack(_) | Body::Fetch | Body::Paxos(_) => {}
+        }
+    }
+
+    /// Whether this process has a seat in its view, and takes part in the protocol.
+    pub(super) fn is_seated(&self) -> bool {
+        matches!(self.stage, Stage::Member | Stage::Leaving { .. } | Stage::Left { .. })
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        matches!(self.stage, Stage::Ended { .. })
+    }
+
+    pub(super) fn seats(&self) -> &[Seat] {
+        self.view.as_ref().map_or(&[], |view| &view.seats)
+    }
+
+    /// Whether this process is a member, and so is one at `address`.
+    pub(super) fn lists(&self, address: &Address) -> bool {
+        self.is_seated() && self.seats().iter().any(|seat| seat.record.address == *address)
+    }
+
+    /// Until when no other process can be the oldest member.
+    pub(super) fn oldest_until(&self) -> Option<Time> {
+        let is_oldest = self.seats().first().is_some_and(|seat| seat.record.id == self.own.id);
+        self.lease_end.filter(|_| is_oldest && self.stage == Stage::Member)
+    }
+
+    fn position(&self) -> Option<Position> {
+        self.view.as_deref().map(View::position)
+    }
+
+    /// Whether `position` is a later view of this process's cluster.
+    fn is_behind(&self, position: Option<Position>) -> bool {
+        let both = self.position().zip(position);
+        both.is_some_and(|(own, other)| own.cluster == other.cluster && own.number < other.number)
+    }
+
+    fn shares_cluster(&self, position: Option<Position>) -> bool {
+        self.position().zip(position).is_some_and(|(own, other)| own.cluster == other.cluster)
+    }
+
+    /// Whether `sender` has the same view as this process, and a seat in it.
+    fn shares_view(&self, sender: Sender<'_>) -> bool {
+        sender.position == self.position() && self.has_seat(sender)
+    }
+
+    fn has_seat(&self, sender: Sender<'_>) -> bool {
+        self.shares_cluster(sender.position)
+            && self.contacts.get(&sender.id).is_some_and(|it| it.address == *sender.address)
+    }
+
+    fn fetch(&mut self, from: &Address) {
+        if !std::mem::replace(&mut self.is_fetching, true) {
+            self.send(vec![from.clone()], Body::Fetch);
+        }
+    }
+
+    fn on_view(&mut self, now: Time, view: View) {
+        let is_first_seat = self.stage == Stage::Outside && view.seat(self.own.id).is_some();
+        let is_of_other_cluster = !self.shares_cluster(Some(view.position()));
+        if self.is_behind(Some(view.position()))
+            || (is_of_other_cluster && (is_first_seat || self.view.is_none()))
+        {
+            self.install(now, view);
+        }
+    }
+
+    /// Makes a chosen view the present one.
+    fn install(&mut self, now: Time, view: View) {
+        let (was_seated, has_seat) = (self.is_seated(), view.seat(self.own.id).is_some());
+        if !was_seated {
+            // Nothing that it has noted as an outsider says how long a member has been silent.
+            self.contacts.clear();
+            self.search.note_cluster(now);
+        }
+        self.update_contacts(now, &view);
+        self.voters.elect(&view);
+        self.view = Some(Arc::new(view));
+        (self.acceptor, self.round, self.turn) = Default::default();
+        (self.is_fetching, self.has_news) = (false, true);
+        match (was_seated, has_seat) {
+            (true, false) => return self.on_unseated(now),
+            (false, true) => self.stage = Stage::Member,
+            _ => {}
+        }
+        if has_seat {
+            self.renew_lease(now);
+        }
+        if self.is_lease_stale(now) {
+            self.ping_all(now);
+        }
+    }
+
+    /// The addresses of those other members whose ids are `chosen`.
+    fn addresses(&self, chosen: impl Fn(ProcessId) -> bool) -> Vec<Address> {
+        let others = self.contacts.iter().filter(|(id, _)| **id != self.own.id && chosen(**id));
+        others.map(|(_, contact)| contact.address.clone()).collect()
+    }
+
+    fn ids(&self, chosen: impl Fn(&Contact) -> bool) -> BTreeSet<ProcessId> {
+        self.contacts.iter().filter(|(_, contact)| chosen(contact)).map(|(id, _)| *id).collect()
+    }
+
+    fn send_view(&mut self, to: Vec<Address>) {
+        if let Some(view) = self.view.as_deref() {
+            self.send(to, Body::View(view.clone()));
+        }
+    }
+
+    fn send(&mut self, to: Vec<Address>, body: Body) {
+        if !to.is_empty() {
+            self.outbox.push((to, Message { from: self.own.id, position: self.position(), body }));
+        }
+    }
+}
+
+/// The process that has sent a message.
+#[derive(Debug, Clone, Copy)]
+struct Sender<'a> {
+    address: &'a Address,
+    id: ProcessId,
+    position: Option<Position>,
+}

@@ -1,0 +1,61 @@
+//! What the next view should be.
+
+use super::heartbeats::Phase;
+use super::quorum::{Premises, Reports, Verdict};
+use super::view::{Seat, View};
+use super::{Membership, Time};
+
+impl Membership {
+    /// The successor of `view`, if the voters with `reports` choose it.
+    pub(super) fn plan(
+        &self,
+        now: Time,
+        view: &View,
+        premises: &Premises,
+        reports: &Reports<'_>,
+    ) -> View {
+        let mut next =
+            View { number: view.number + 1, seats: Vec::new(), left: Vec::new(), ..*view };
+        for seat in &view.seats {
+            let id = seat.record.id;
+            let contact = &self.contacts[&id];
+            let silence = self.proven_silence(premises, reports, id);
+            let is_undecided = || self.voters.weigh(|voter| voter != id) == Verdict::Undecided;
+            if contact.removal.is_some_and(|due| due <= now)
+                || silence >= Some(seat.record.lease.fatal_silence())
+                || (contact.is_dismissed(now) && is_undecided())
+            {
+                next.left.extend((contact.phase == Phase::Leaving).then_some(id));
+                continue;
+            }
+            let suspects = |voter| {
+                reports.get(&voter).map(|it| it.get(&id).is_some_and(|it| it.is_suspicious))
+            };
+            let is_suspect = match seat.is_suspect {
+                false => self.wins(premises, |voter| suspects(voter) == Some(true)),
+                true => !self.wins(premises, |voter| voter == id || suspects(voter) == Some(false)),
+            };
+            next.seats.push(Seat {
+                is_suspect,
+                silence: silence.unwrap_or_default(),
+                ..seat.clone()
+            });
+        }
+        for (record, asked, number) in self.candidates.values() {
+            // An older request may be from a process that has joined and was removed since.
+            let is_current =
+                number.saturating_add(1) >= view.number && view.seat(record.id).is_none();
+            let is_free = next.seats.iter().all(|seat| seat.record.address != record.address);
+            if is_current && is_free && now < *asked + record.lease.suspicious_silence() {
+                next.admit(record.clone());
+            }
+        }
+        next
+    }
+}
+
+/// Whether `next` differs from `view` in more than its number and its silences.
+pub(super) fn is_change(view: &View, next: &View) -> bool {
+    let votes = |seat: &Seat| (seat.record.id, seat.is_suspect);
+    !view.seats.iter().map(votes).eq(next.seats.iter().map(votes))
+}
