@@ -32,7 +32,9 @@ fn two_nodes_find_each_other_and_drain_at_a_signal() {
     assert!(said.contains("nothing lost"), "{said}");
     // The other was told, and needed not find out.
     let gone = format!("{} is no longer a member", other.trim_start_matches("akka.quic://"));
-    a.until("the leave", |text| text.contains(&gone) && text.contains("1 of 1 up, 0 connected"));
+    a.until("the leave", |text| {
+        text.contains(&gone) && text[before..].contains("2 of 2 up, 1 connected")
+    });
     assert!(!a.out().contains("is quarantined"), "it was not downed: {}", a.out());
     a.signal(Signal::INT);
     assert_eq!(a.end().code(), Some(0));
@@ -138,10 +140,13 @@ fn a_killed_member_is_downed_and_lines_can_be_json() {
             line["status"]["up"] == 2 && line["status"]["gossip_round_trip_ms"]["p99"].is_number()
         })
     });
-    a.until("two members", |text| text.contains("2 of 2 up, 1 connected"));
+    // Only a majority downs a member.
+    let _c = Running::node(&dir, &["--down-after", "1s", "--join", &address]);
+    a.until("three members", |text| text.contains("3 of 3 up, 2 connected"));
+    let before = a.out().len();
     b.signal(Signal::KILL);
     a.until("the downing", |text| {
-        text.contains("is quarantined") && text.contains("1 of 1 up, 0 connected")
+        text.contains("is quarantined") && text[before..].contains("2 of 2 up, 1 connected")
     });
     a.signal(Signal::TERM);
     assert_eq!(a.end().code(), Some(0));

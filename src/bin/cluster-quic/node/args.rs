@@ -45,8 +45,8 @@ pub(crate) struct NodeArgs {
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     pub(super) join: Vec<Target>,
 
-    /// Mark a member down after it is unreachable for this long, and quarantine it until it restarts;
-    /// 0 for never
+    /// Mark a member down after it is unreachable for this long, and quarantine it until it restarts.
+    /// That takes a majority; 0 for never
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = duration_or_never)]
     pub(super) down_after: Never,
 
