@@ -360,6 +360,10 @@ async fn watch(
             let handle = || transport.peer(&peer.address).ok();
             let new = || Lost { _peer: handle(), since: Instant::now(), down: None };
             let lost = lost.entry(member.clone()).or_insert_with(new);
+            if !has_majority {
+                // When a partition heals, the links do not all return at once.
+                lost.since = Instant::now();
+            }
             if lost.since.elapsed() < after || !has_majority {
                 continue;
             }

@@ -335,10 +335,8 @@ impl Backend for QuicBackend {
 
     #[cfg(feature = "atomr")]
     fn is_absent(&self, record: &Address) -> bool {
-        let (Some(hosts), Ok(ip)) = (&self.common.config.hosts, record.host().parse()) else {
-            return false;
-        };
-        !(hosts.is_bound)(SocketAddr::new(ip, record.port()))
+        let hosts = self.common.config.hosts.as_ref();
+        hosts.is_some_and(|hosts| hosts.is_absent(record.host(), record.port()))
     }
 
     fn spare_port(&self, used: &[LocalPort]) -> Option<LocalPort> {

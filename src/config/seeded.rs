@@ -38,7 +38,7 @@ pub(crate) struct Hosts {
     /// The host whose resolver this is.
     viewer: Option<String>,
     #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
-    pub(crate) is_bound: Arc<dyn Fn(SocketAddr) -> bool + Send + Sync>,
+    is_bound: Arc<dyn Fn(SocketAddr) -> bool + Send + Sync>,
 }
 
 impl fmt::Debug for Hosts {
@@ -48,8 +48,11 @@ impl fmt::Debug for Hosts {
 }
 
 #[derive(Default)]
+#[cfg_attr(not(all(feature = "atomr", feature = "simulation")), allow(dead_code))]
 struct Names {
     records: BTreeMap<String, Records>,
+    /// The address of each name on which a node was started, whatever DNS says.
+    started: BTreeMap<String, IpAddr>,
     /// What one host's resolver returns for a name instead.
     overrides: BTreeMap<(String, String), Records>,
 }
@@ -74,6 +77,16 @@ impl Hosts {
         own.or(names.records.get(name)).cloned().unwrap_or(Some(Vec::new()))
     }
 
+    /// Whether no node runs at `host`. A name on which none was started counts only if DNS has never heard of it.
+    #[cfg(feature = "atomr")]
+    pub(crate) fn is_absent(&self, host: &str, port: u16) -> bool {
+        let names = self.names.lock();
+        match host.parse().ok().or(names.started.get(host).copied()) {
+            Some(ip) => !(self.is_bound)(SocketAddr::new(ip, port)),
+            None => !names.records.contains_key(host),
+        }
+    }
+
     /// `None` ends the override.
     #[cfg(feature = "simulation")]
     pub(crate) fn set_for(&self, host: &str, name: &str, records: Option<Records>) {
@@ -89,15 +102,16 @@ impl Hosts {
         self.names.lock().records.insert(name.into(), records);
     }
 
-    /// `new` gets the number of known names.
+    /// `new` returns the address with a number.
     #[cfg(feature = "simulation")]
-    pub(crate) fn get_or_insert(&self, name: &str, new: impl FnOnce(usize) -> IpAddr) -> IpAddr {
-        let hosts = &mut self.names.lock().records;
+    pub(crate) fn get_or_insert(&self, name: &str, new: impl Fn(usize) -> IpAddr) -> IpAddr {
+        let Names { records: hosts, started, .. } = &mut *self.names.lock();
         let known = hosts.len();
         let records = hosts.entry(name.into()).or_default().get_or_insert_default();
         if records.is_empty() {
-            records.push(new(known));
+            records.extend((known..).map(new).find(|ip| !started.values().any(|used| used == ip)));
         }
+        started.insert(name.into(), records[0]);
         records[0]
     }
 }

@@ -7,6 +7,7 @@
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use atomr_cluster::{ClusterEventBus, DaemonSnapshot, DowningStrategy, Member};
@@ -130,12 +131,14 @@ impl Cluster {
     }
 
     /// Whether this node is up and is the oldest member. That is true on at most one node at a time. It turns `false` the moment that
-    /// the lease expires, also if the process was paused or its machine suspended. So call this before each step that needs a singleton.
+    /// the lease expires, also if the process was paused or its Linux or Windows machine suspended. So call this before each step that needs a singleton.
     pub fn is_oldest(&self) -> bool {
-        let Tenure { clock, oldest_until } = &*self.tenure;
+        let Tenure { clock, oldest_until, is_leaving } = &*self.tenure;
         let is_oldest = oldest_until.lock().is_some_and(|until| clock.now() < until);
         // The application has to see the predecessor's removal first.
-        is_oldest && self.oldest().is_some_and(|oldest| oldest.address == self.address())
+        is_oldest
+            && !is_leaving.load(Ordering::Relaxed)
+            && self.oldest().is_some_and(|oldest| oldest.address == self.address())
     }
 
     /// Waits until this node is up. The wait has no time limit, because seeds may start later. The log says what the node
@@ -196,6 +199,7 @@ impl Cluster {
     /// # Errors
     /// [`LeaveError`]. The node is no member after an error either.
     pub async fn leave(&self) -> Result<(), LeaveError> {
+        self.tenure.is_leaving.store(true, Ordering::Relaxed);
         let _ = self.commands.send(Command::Leave);
         match self.wait(|listing| listing.removal.zip(listing.is_confirmed)).await {
             Some((Removal::Left, true)) => Ok(()),
@@ -329,7 +333,11 @@ impl ClusterBuilder {
         let (commands, commanded) = mpsc::unbounded_channel();
         let (updates, updated) = mpsc::unbounded_channel();
         let (listings, listing) = watch::channel(Listing::default());
-        let tenure = Arc::new(Tenure { clock: Clock::new(), oldest_until: Default::default() });
+        let tenure = Arc::new(Tenure {
+            clock: Clock::new(),
+            oldest_until: Default::default(),
+            is_leaving: false.into(),
+        });
         let driver = Driver {
             membership: Membership::new(tenure.clock.now(), own, Voters::new(strategy)),
             admission: Admission::new(check),

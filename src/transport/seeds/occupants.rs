@@ -11,6 +11,8 @@ pub(crate) enum Occupant {
     /// The node with this advertised address.
     Node(Address),
     Nobody,
+    /// The seed is a name that DNS does not know, although it knows this node. That answer may be an old one.
+    Unregistered,
     /// The seed is a record that does not respond, for this reason.
     Unknown(String),
     /// The seed is a name whose lookup fails, for this reason.
@@ -30,9 +32,10 @@ impl Seeds {
             occupants.extend(records.map(|record| (record.clone(), self.occupant(record))));
             let occupant = match &entry.error {
                 _ if entry.value.is_some() => continue,
+                _ if self.is_absent(name) => Occupant::Nobody,
                 // A StatefulSet starts its pods in order, and a pod gets its name only then.
                 Some(error) if error.is_unknown_name() && self.does_dns_know_this_node() => {
-                    Occupant::Nobody
+                    Occupant::Unregistered
                 }
                 Some(error) => Occupant::Unresolved(error.to_string()),
                 None => Occupant::Unresolved("no response from DNS yet".into()),
@@ -46,7 +49,7 @@ impl Seeds {
     }
 
     fn occupant(&self, record: &Address) -> Occupant {
-        if self.discovery.upgrade().is_some_and(|network| network.is_absent(record)) {
+        if self.is_absent(record) {
             return Occupant::Nobody;
         }
         let is_on_this_host = || {
@@ -61,6 +64,10 @@ impl Seeds {
             (Some(error), None) => Occupant::Unknown(error.to_string()),
             (None, None) => Occupant::Unknown("no response yet".into()),
         }
+    }
+
+    fn is_absent(&self, seed: &Address) -> bool {
+        self.discovery.upgrade().is_some_and(|network| network.is_absent(seed))
     }
 
     fn is_this_node(&self, record: &Address) -> bool {

@@ -1,5 +1,6 @@
 //! Who may take part in a `Cluster`.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use atomr_cluster::{ClusterEventBus, DaemonConfig, spawn_daemon};
@@ -30,6 +31,11 @@ fn guard(node: &ClusterTransport, allows: fn(&Intercepted) -> bool) {
     STOCK.serve(node, async |_, ()| panic!("a handler has run")).unwrap();
 }
 
+fn with_token(node: &ClusterTransport) {
+    node.set_context(&CallContext::new().with("token", "7").unwrap()).unwrap();
+    guard(node, |request| request.context().get("token") == Some("7"));
+}
+
 async fn outsider_stays_out(seed: u64, recipe: Recipe, prepare: fn(&ClusterTransport)) {
     let mut world = World::new(seed, &[0, 1]);
     world.prepare = prepare;
@@ -57,11 +63,50 @@ fn node_that_the_interceptor_refuses_cannot_join() {
 #[test]
 fn node_without_the_token_cannot_join() {
     repeat("without_the_token", 1, async |seed| {
-        outsider_stays_out(seed, CLUSTER, |node| {
-            node.set_context(&CallContext::new().with("token", "7").unwrap()).unwrap();
-            guard(node, |request| request.context().get("token") == Some("7"));
-        })
-        .await;
+        outsider_stays_out(seed, CLUSTER, with_token).await;
+    });
+}
+
+#[test]
+fn outage_of_the_interceptor_admits_nobody_and_removes_nobody() {
+    thread_local!(static IS_DOWN: Cell<bool> = const { Cell::new(false) });
+    repeat("outage_of_the_interceptor", 1, async |seed| {
+        let mut world = World::new(seed, &[0, 1]);
+        world.prepare = |node| guard(node, |it| !IS_DOWN.get() && is_ours(it.peer()));
+        let mut world = world.form(3, CLUSTER).await;
+        IS_DOWN.set(true);
+        // A new handler makes the node ask again about its members.
+        Method::<(), ()>::new("new").serve(&world[0].node, async |_, ()| Ok(())).unwrap();
+        world.prepare = |_| {};
+        world.start(9, CLUSTER).await;
+        world.run(secs(30)).await;
+        assert!(world.agree(&[0, 1, 2]), "{}", world.describe());
+    });
+}
+
+#[test]
+fn stranger_at_the_address_of_a_member_does_not_get_the_token() {
+    thread_local!(static HAS_SEEN_TOKEN: Cell<bool> = const { Cell::new(false) });
+    repeat("does_not_get_the_token", 1, async |seed| {
+        let mut world = World::new(seed, &[0, 1]);
+        world.prepare = with_token;
+        let mut world = world.form(3, CLUSTER).await;
+        world.crash(2);
+        world.prepare = |_| {};
+        world
+            .start(
+                2,
+                Recipe::Cluster(|builder| {
+                    builder.admit(|peer| {
+                        HAS_SEEN_TOKEN
+                            .set(HAS_SEEN_TOKEN.get() || peer.context().get("token").is_some());
+                        true
+                    })
+                }),
+            )
+            .await;
+        world.until(secs(30), |world| world.agree(&[0, 1])).await;
+        assert!(!HAS_SEEN_TOKEN.get());
     });
 }
 

@@ -158,6 +158,19 @@ fn cluster_of_two_downs_nobody() {
 }
 
 #[test]
+fn tie_that_heals_link_by_link_downs_nobody() {
+    repeat("daemons::tie_that_heals", 2, async |seed| {
+        let mut world = World::formed(seed, 4, Recipe::Daemon).await;
+        world.set_partition(&[0, 1], &[2, 3], true);
+        world.run(secs(90)).await;
+        world.set_partition(&[0], &[2], false);
+        world.run(secs(20)).await;
+        world.set_partition(&[0, 1], &[2, 3], false);
+        assert_stable(&mut world).await;
+    });
+}
+
+#[test]
 fn only_the_majority_downs_the_other_side() {
     repeat("daemons::only_the_majority", 4, async |seed| {
         let mut world = World::formed(seed, 5, Recipe::Daemon).await;

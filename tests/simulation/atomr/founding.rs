@@ -8,7 +8,7 @@ use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::{ClusterSecret, ClusterTransport, Config, InProcessNetwork, RecordingSink};
 use tokio::time::timeout;
 
-use super::world::{CLUSTER, World};
+use super::world::{CLUSTER, World, host_name};
 use super::{repeat, secs};
 
 #[test]
@@ -103,6 +103,55 @@ fn pods_with_partial_or_stale_dns_form_one_cluster() {
             }
         }
         assert!(world.agree(&world.running()), "{}", world.describe());
+    });
+}
+
+#[test]
+fn pods_whose_names_do_not_exist_at_first_form_one_cluster() {
+    repeat("names_do_not_exist_at_first", 2, async |seed| {
+        let mut world = World::new(seed, &[0, 1, 2]);
+        let answer = |world: &World, records: Option<Option<Vec<IpAddr>>>| {
+            for (host, other) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+                world.simulation.set_records_for(
+                    &host_name(host),
+                    &host_name(other),
+                    records.clone(),
+                );
+            }
+        };
+        answer(&world, Some(Some(Vec::new())));
+        for host in 0..3 {
+            world.start_now(host, CLUSTER).await;
+        }
+        world.run(secs(30)).await;
+        answer(&world, None);
+        world.settle(secs(10)).await;
+    });
+}
+
+#[test]
+fn first_pod_of_a_stateful_set_founds() {
+    repeat("first_pod_of_a_stateful_set", 1, async |seed| {
+        let world = World::new(seed, &[0, 1, 2]);
+        // The network has the names, but DNS does not.
+        for pod in [1, 2] {
+            world.simulation.set_records(&host_name(pod), Some(Vec::new()));
+        }
+        world.form(3, CLUSTER).await;
+    });
+}
+
+#[test]
+fn nodes_that_leave_while_they_join_do_not_outvote_the_founder() {
+    repeat("leave_while_they_join", 20, async |seed| {
+        let mut world =
+            World::on(seed, Link::new().delay(secs(1) / 50), &[0]).form(1, CLUSTER).await;
+        let joiners = [world.start(1, CLUSTER).await, world.start_now(2, CLUSTER).await];
+        world.run(secs(seed) / 15).await;
+        let leaving = joiners.map(|joiner| world[joiner].cluster().leave());
+        assert_eq!(futures_util::future::join_all(leaving).await, [Ok(()); 2]);
+        world.run(secs(30)).await;
+        assert!(world.agree(&[0]), "{}", world.describe());
     });
 }
 

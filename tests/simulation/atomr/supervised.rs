@@ -60,6 +60,30 @@ fn seed_with_a_new_ip_address_waits_out_a_dns_outage() {
     });
 }
 
+/// As when Kubernetes replaces a pod whose host is cut off.
+#[test]
+fn oldest_whose_name_moves_to_another_host_keeps_its_lease() {
+    repeat("name_moves", 2, async |seed| {
+        let mut world = supervised(seed, 3).await;
+        world.supervisor = None;
+        world.set_partition(&[0], &[1, 2], true);
+        world.simulation.set_records(&host_name(0), Some(Vec::new()));
+        let successor = world.start(0, CLUSTER).await;
+        world.until(secs(30), |world| world.agree(&[1, 2, successor])).await;
+    });
+}
+
+#[test]
+fn youngest_survives_a_crash_and_then_a_shutdown() {
+    repeat("crash_and_then_a_shutdown", 2, async |seed| {
+        let mut world = supervised(seed, 3).await;
+        world.crash(1);
+        world.run(secs(10)).await;
+        world.shut_down(0).await;
+        world.until(secs(20), |world| world.agree(&[2])).await;
+    });
+}
+
 #[test]
 fn rollout_without_leave_keeps_the_new_members() {
     repeat("rollout_without_leave", 6, async |seed| {

@@ -19,23 +19,37 @@ use crate::peer::Peer;
 use crate::peer::pipeline::table::{Entry, Registration};
 use crate::peer::pipeline::{Pass, Pipeline};
 use crate::transport::ClusterTransport;
-use crate::util::tasks::BoxFuture;
+use crate::util::tasks::{BoxFuture, has_passed};
 use crate::wire::address::{Address, Incarnation};
 use crate::wire::context::Values;
 
 /// The application's own check.
 pub(super) type Check = Box<dyn Fn(&Peer) -> bool + Send + Sync>;
 
-/// A refused peer is tried again after this time, because its token may have changed. It is also the limit for one request.
+/// A refused peer is tried again after this time, because its token may have changed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long the interceptor may take for one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// After this time without a message, a peer's verdict is forgotten.
 const MEMORY: Duration = Duration::from_mins(1);
 
+/// What the interceptor has said about a peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Finding {
+    Allowed,
+    Refused,
+    /// It refuses this node too. Either it wants something that only a real request has, or it is out of order.
+    RefusesAll,
+    TimedOut,
+}
+
 struct Verdict {
     is_admitted: bool,
-    /// `None` during a trial.
-    decided: Option<Instant>,
+    /// When the next trial is due, if ever. None begins while one runs.
+    retry_at: Option<Instant>,
+    is_on_trial: bool,
     used: Instant,
     /// What it was decided for: the peer's process, the interceptor and the number of handlers.
     incarnation: Option<Incarnation>,
@@ -46,19 +60,37 @@ struct Verdict {
 pub(super) struct Admission {
     check: Option<Check>,
     verdicts: HashMap<Address, Verdict>,
-    trials: FuturesUnordered<BoxFuture<'static, (Peer, bool, Message)>>,
+    trials: FuturesUnordered<BoxFuture<'static, Trial>>,
     /// How many handlers the node had at the last tick.
     handlers: usize,
+    /// Whether the interceptor has ever allowed anything. If it then refuses all, it is out of order.
+    can_tell: bool,
+    has_warned: bool,
+}
+
+struct Trial {
+    peer: Peer,
+    incarnation: Option<Incarnation>,
+    finding: Finding,
+    /// The one that has begun the trial.
+    message: Message,
 }
 
 impl Admission {
     pub(super) fn new(check: Option<Check>) -> Self {
-        Self { check, verdicts: HashMap::new(), trials: FuturesUnordered::new(), handlers: 0 }
+        let (verdicts, trials) = Default::default();
+        Self { check, verdicts, trials, handlers: 0, can_tell: false, has_warned: false }
     }
 
     /// Whether the decision may depend on the context of [`set_context`](ClusterTransport::set_context).
     pub(super) fn has_check(&self, node: &ClusterTransport) -> bool {
         self.check.is_some() || node.handlers().pipeline.incoming.is_set()
+    }
+
+    pub(super) fn has_admitted(&self, peer: &Address, incarnation: Incarnation) -> bool {
+        self.verdicts
+            .get(peer)
+            .is_some_and(|it| it.is_admitted && it.incarnation == Some(incarnation))
     }
 
     pub(super) fn tick(&mut self, node: &ClusterTransport) {
@@ -79,69 +111,71 @@ impl Admission {
             return Some(message);
         }
         let peer = Peer::new(node.registry().get(from)?).with_request(Values::default(), None);
-        if let Some(check) = &self.check {
-            let is_admitted = catch_unwind(AssertUnwindSafe(|| check(&peer))).unwrap_or(false);
-            return report(node, &peer, is_admitted).then_some(message);
-        }
         let (incarnation, pipeline) = (peer.0.status().incarnation, &node.handlers().pipeline);
-        let mut was_admitted = false;
-        if let Some(verdict) =
-            self.verdicts.get_mut(from).filter(|it| it.incarnation == incarnation)
-        {
-            verdict.used = Instant::now();
-            was_admitted = verdict.is_admitted;
-            let is_current = |decided: Instant| match verdict.is_admitted {
-                true => verdict.pass.is_valid() && verdict.handlers == self.handlers,
-                false => decided.elapsed() < RETRY_INTERVAL,
-            };
-            if verdict.decided.is_none_or(is_current) {
-                return was_admitted.then_some(message);
-            }
-        }
-        let verdict = Verdict {
-            is_admitted: was_admitted,
-            decided: None,
-            used: Instant::now(),
+        let now = Instant::now();
+        let untried = |is_admitted| Verdict {
+            is_admitted,
+            retry_at: Some(now),
+            is_on_trial: false,
+            used: now,
             incarnation,
             pass: pipeline.pass(),
             handlers: self.handlers,
         };
-        self.verdicts.insert(from.clone(), verdict);
-        let (pipeline, handlers) = (Arc::clone(pipeline), node.handlers().registrations());
-        let (weak, own_values) = (node.downgrade(), node.node().context.values());
-        let own_address = node.address().clone();
+        let verdict = self.verdicts.entry(from.clone()).or_insert_with(|| untried(false));
+        if verdict.incarnation != incarnation {
+            *verdict = untried(false);
+        }
+        verdict.used = now;
+        if let Some(check) = &self.check {
+            verdict.is_admitted = catch_unwind(AssertUnwindSafe(|| check(&peer))).unwrap_or(false);
+            return report(&peer, verdict.is_admitted).then_some(message);
+        }
+        let is_outdated = !verdict.pass.is_valid() || verdict.handlers != self.handlers;
+        if verdict.is_on_trial || !(is_outdated || has_passed(verdict.retry_at)) {
+            return verdict.is_admitted.then_some(message);
+        }
+        *verdict = Verdict { is_on_trial: true, ..untried(verdict.is_admitted) };
+        let finding = try_peer(node, peer.clone());
         self.trials.push(Box::pin(async move {
-            let is_admitted = may_use_any(&pipeline, &handlers, &peer).await || {
-                // An interceptor that refuses this node too wants something that only a real request has.
-                let context = CallContext::received(Values::default(), own_values, None);
-                match weak.peer_or_self(&own_address) {
-                    Ok(own) => {
-                        !may_use_any(&pipeline, &handlers, &own.with_received(context)).await
-                    }
-                    Err(_) => false,
-                }
-            };
-            (peer, is_admitted, message)
+            Trial { finding: finding.await, peer, incarnation, message }
         }));
         None
     }
 
     /// Waits for a message whose sender has passed its trial. Cancel-safe.
-    pub(super) async fn next(&mut self, node: &ClusterTransport) -> Option<(Address, Message)> {
+    pub(super) async fn next(&mut self) -> Option<(Address, Message)> {
         loop {
-            let (peer, is_admitted, message) = self.trials.next().await?;
-            if let Some(verdict) = self.verdicts.get_mut(peer.address()) {
-                (verdict.is_admitted, verdict.decided) = (is_admitted, Some(Instant::now()));
+            let Trial { peer, incarnation, finding, message } = self.trials.next().await?;
+            self.can_tell |= matches!(finding, Finding::Allowed | Finding::Refused);
+            let verdict = self.verdicts.get_mut(peer.address());
+            let Some(verdict) = verdict.filter(|it| it.incarnation == incarnation) else {
+                continue;
+            };
+            let is_blind = finding == Finding::RefusesAll && !self.can_tell;
+            if is_blind && !std::mem::replace(&mut self.has_warned, true) {
+                tracing::warn!(
+                    "the interceptor refuses even this node's own requests, so any node with a valid certificate may join: \
+                     decide with `ClusterBuilder::admit`"
+                );
             }
-            if report(node, &peer, is_admitted) {
+            verdict.is_admitted = match finding {
+                Finding::Allowed => true,
+                Finding::Refused => false,
+                Finding::RefusesAll | Finding::TimedOut => verdict.is_admitted || is_blind,
+            };
+            let wait = if verdict.is_admitted { MEMORY } else { RETRY_INTERVAL };
+            verdict.retry_at = (finding != Finding::Allowed).then(|| Instant::now() + wait);
+            verdict.is_on_trial = false;
+            if report(&peer, verdict.is_admitted) {
                 return Some((peer.address().clone(), message));
             }
         }
     }
 }
 
-fn report(node: &ClusterTransport, peer: &Peer, is_admitted: bool) -> bool {
-    if !is_admitted && peer.0.may_log(&peer.0.log) && node.node().is_running() {
+fn report(peer: &Peer, is_admitted: bool) -> bool {
+    if !is_admitted && peer.0.may_log(&peer.0.log) {
         tracing::warn!(
             peer = %peer.address(),
             "ignoring a node's membership messages: the interceptor or `ClusterBuilder::admit` refuses it"
@@ -150,15 +184,37 @@ fn report(node: &ClusterTransport, peer: &Peer, is_admitted: bool) -> bool {
     is_admitted
 }
 
-async fn may_use_any(pipeline: &Pipeline, handlers: &[Registration], peer: &Peer) -> bool {
+fn try_peer(node: &ClusterTransport, peer: Peer) -> impl Future<Output = Finding> + use<> {
+    let (pipeline, handlers) =
+        (Arc::clone(&node.handlers().pipeline), node.handlers().registrations());
+    let (weak, address) = (node.downgrade(), node.address().clone());
+    let context = CallContext::received(Values::default(), node.node().context.values(), None);
+    async move {
+        let finding = try_handlers(&pipeline, &handlers, &peer).await;
+        if finding != Finding::Refused {
+            return finding;
+        }
+        let Ok(own) = weak.peer_or_self(&address) else { return finding };
+        match try_handlers(&pipeline, &handlers, &own.with_received(context)).await {
+            Finding::Allowed => Finding::Refused,
+            Finding::Refused => Finding::RefusesAll,
+            finding => finding,
+        }
+    }
+}
+
+async fn try_handlers(pipeline: &Pipeline, handlers: &[Registration], peer: &Peer) -> Finding {
+    let mut finding = Finding::Refused;
     for Registration { kind, name } in handlers {
         let entry = Arc::new(Entry::new(*kind, name.as_deref(), ()));
         let (name, lookup) = (name.as_deref().unwrap_or("/"), || Some(Arc::clone(&entry)));
         let run = |_, _| ready(Ok(()));
         let request = pipeline.handle(name, peer.clone(), entry.clone(), lookup, run, |()| Ok(()));
-        if let Ok(Ok(())) = timeout(RETRY_INTERVAL, request).await {
-            return true;
+        match timeout(REQUEST_TIMEOUT, request).await {
+            Ok(Ok(())) => return Finding::Allowed,
+            Ok(Err(_)) => {}
+            Err(_) => finding = Finding::TimedOut,
         }
     }
-    false
+    finding
 }

@@ -22,7 +22,7 @@ pub(super) struct CensusTaker {
 impl CensusTaker {
     pub(super) fn take(&mut self, now: Time, seeds: &Seeds, node: &ClusterTransport) -> Census {
         let mut census = Census {
-            is_open: seeds.may_hide_nodes(),
+            may_hide_seeds: seeds.may_hide_nodes(),
             refused_by: refusing_peer(node),
             ..Census::default()
         };
@@ -36,6 +36,7 @@ impl CensusTaker {
                 Occupant::Node(address) if address == node.address() => census.is_seed = true,
                 Occupant::Node(address) => _ = census.running.insert(address.clone()),
                 Occupant::Nobody => census.vacant += 1,
+                Occupant::Unregistered => census.unregistered += 1,
                 Occupant::Unresolved(why) | Occupant::Unknown(why) => {
                     census.unknown.insert(seed.clone(), why.clone());
                 }

@@ -20,6 +20,7 @@
 //! A process never votes after a restart, because it has a new [`ProcessId`]. So nothing needs a disk, or a wall clock.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -137,12 +138,19 @@ impl Membership {
         self.ping_all(now);
     }
 
-    pub(super) fn receive(&mut self, now: Time, address: &Address, message: Message) {
+    /// `ip` is where the message came from, if the network has IP addresses.
+    pub(super) fn receive(
+        &mut self,
+        now: Time,
+        address: &Address,
+        ip: Option<IpAddr>,
+        message: Message,
+    ) {
         if self.has_ended() {
             return;
         }
         let Message { from, position, body } = message;
-        let sender = Sender { address, id: from, position };
+        let sender = Sender { address, ip, id: from, position };
         if matches!(self.stage, Stage::Removed { .. }) {
             return self.on_message_after_removal(now, sender);
         }
@@ -151,7 +159,9 @@ impl Membership {
         }
         match body {
             Body::Ping(ping) => self.on_ping(now, sender, ping),
-            Body::Ack(ack) if ack.to == self.own.id => self.on_ack(now, sender, ack),
+            Body::Ack(ack) if ack.to == self.own.id && ack.sent <= now => {
+                self.on_ack(now, sender, ack)
+            }
             Body::Fetch if self.is_seated() => self.send_view(vec![address.clone()]),
             Body::View(view) => self.on_view(now, view),
             Body::Farewell(farewell) => self.on_farewell(now, sender, *farewell),
@@ -279,6 +289,7 @@ impl Membership {
 #[derive(Debug, Clone, Copy)]
 struct Sender<'a> {
     address: &'a Address,
+    ip: Option<IpAddr>,
     id: ProcessId,
     position: Option<Position>,
 }

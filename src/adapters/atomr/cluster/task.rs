@@ -4,6 +4,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use atomr_cluster::{ClusterEvent, ClusterEventBus, GossipPdu};
 use tokio::sync::{mpsc, watch};
@@ -13,7 +14,7 @@ use super::admission::Admission;
 use super::census::CensusTaker;
 use super::clock::Clock;
 use super::listing::Listing;
-use super::protocol::{Census, Membership, Obstacle, ProcessId, Record, Stage, Time};
+use super::protocol::{Census, Membership, Message, Obstacle, ProcessId, Record, Stage, Time};
 use super::{Removal, envelope};
 use crate::adapters::atomr::{notices, send_pdu};
 use crate::error::AssociationError;
@@ -43,6 +44,8 @@ pub(super) struct Tenure {
     pub(super) clock: Clock,
     /// Until when this node is certainly the oldest member. It passes even if the driver does not run, as in a paused process.
     pub(super) oldest_until: Mutex<Option<Time>>,
+    /// Whether the application has called `leave`, of which the driver may not know yet.
+    pub(super) is_leaving: AtomicBool,
 }
 
 pub(super) struct Driver {
@@ -104,13 +107,13 @@ impl Driver {
                     },
                     Some(event) = events.recv() => self.on_event(event),
                     Some(seed) = seeds.absent(|seed| membership.lists(seed)) => membership.greet(now(), &seed),
-                    Some((from, message)) = admission.next(transport) => membership.receive(now(), &from, message),
+                    Some((from, message)) = admission.next() => self.on_message(&from, message),
                     Some(Gossip { from, message }) = gossip.recv() => self.on_gossip(&from, &message),
                 }
                 if std::mem::take(&mut self.membership.has_news) {
                     self.publish();
                 }
-                self.send();
+                self.send(&seeds);
             }
         }
     }
@@ -120,7 +123,7 @@ impl Driver {
         match envelope::unwrap(pdu) {
             Some(Ok(message)) => {
                 if let Some(message) = self.admission.admit(&self.transport, from, message) {
-                    self.membership.receive(now, from, message);
+                    self.on_message(from, message);
                 }
             }
             Some(Err(error)) => {
@@ -133,6 +136,12 @@ impl Driver {
                 None => self.membership.on_foreign(now, from),
             },
         }
+    }
+
+    fn on_message(&mut self, from: &Address, message: Message) {
+        let link = self.transport.registry().get(from).and_then(|peer| peer.status().link.clone());
+        let ip = link.and_then(|link| link.info().remote).map(|remote| remote.ip());
+        self.membership.receive(self.tenure.clock.now(), from, ip, message);
     }
 
     fn on_event(&mut self, event: Event) {
@@ -175,20 +184,34 @@ impl Driver {
         }
     }
 
-    fn send(&mut self) {
-        let shows_context = self.admission.has_check(&self.transport);
-        for (receivers, message) in self.membership.outbox.drain(..) {
+    fn send(&mut self, seeds: &Seeds) {
+        let has_check = self.admission.has_check(&self.transport);
+        for (receivers, message) in std::mem::take(&mut self.membership.outbox) {
             let pdu = match envelope::wrap(self.transport.address(), &message) {
                 Ok(pdu) => pdu,
                 Err(error) => return tracing::error!(%error, "cannot encode a membership message"),
             };
             for to in receivers {
                 send_pdu(&self.transport, &to, &pdu);
-                // Only seeds, members and admitted nodes get a message, and their check may want this node's token.
-                if let Some(peer) = self.transport.registry().get(&to).filter(|_| shows_context) {
-                    peer.send_context();
+                if has_check {
+                    self.show_context(&to, seeds);
                 }
             }
+        }
+    }
+
+    /// The receiver's check may want this node's token. A node without a view talks only to seeds and admitted nodes. One with
+    /// a view also pings the address of a dead member, which a stranger may have taken.
+    fn show_context(&self, to: &Address, seeds: &Seeds) {
+        let Some(peer) = self.transport.registry().get(to) else { return };
+        let Some(present) = peer.status().incarnation else { return };
+        let seat = self.membership.seats().iter().find(|seat| seat.record.address == *to);
+        if self.membership.view.is_none()
+            || seat.is_some_and(|seat| seat.record.incarnation == present)
+            || self.admission.has_admitted(to, present)
+            || seeds.addresses().contains_key(to)
+        {
+            peer.send_context();
         }
     }
 }

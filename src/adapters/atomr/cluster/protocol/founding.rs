@@ -32,10 +32,12 @@ pub(crate) struct Census {
     pub(crate) running: BTreeSet<Address>,
     /// How many seeds certainly have no node.
     pub(crate) vacant: usize,
+    /// How many have a name that DNS does not know.
+    pub(crate) unregistered: usize,
     /// The remaining seeds, each with the reason why nothing is known.
     pub(crate) unknown: BTreeMap<Address, String>,
     /// Whether a name stands for any number of nodes, so that an answer may lack some.
-    pub(crate) is_open: bool,
+    pub(crate) may_hide_seeds: bool,
     /// A peer that refuses this process, because it has known another one at this address.
     pub(crate) refused_by: Option<Address>,
 }
@@ -312,12 +314,14 @@ impl Membership {
         if !census.is_seed {
             return Err(Obstacle::NoSeed(unknown));
         }
-        let all = 1 + seeds.len() + census.vacant + unknown.len();
+        let all = 1 + seeds.len() + census.vacant + census.unregistered + unknown.len();
         // A vacant seed promises nothing, so two sides of a partition could both count it. It counts only if no seed is silent.
         if seeds.len() < all / 2 && !unknown.is_empty() {
             return Err(Obstacle::Seeds(1 + seeds.len(), all, unknown));
         }
-        if census.is_open && now < search.began + DNS_DISCOVERY_TIME {
+        let relies_on_dns =
+            census.may_hide_seeds || (census.unregistered > 0 && seeds.len() < all / 2);
+        if relies_on_dns && now < search.began + DNS_DISCOVERY_TIME {
             return Err(Obstacle::Discovery(DNS_DISCOVERY_TIME));
         }
         seeds.truncate(all / 2);

@@ -1,6 +1,7 @@
 //! Pings and their acknowledgements. They renew this member's lease, and show which members are silent.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use super::consensus::Acceptor;
@@ -42,6 +43,8 @@ pub(super) struct Contact {
     pub(super) vouched: Time,
     /// When its last acknowledgement has arrived.
     answered: Option<Time>,
+    /// Where that came from.
+    pub(super) ip: Option<IpAddr>,
     /// The latest ping that it has supported in the present view.
     support: Option<Time>,
     /// From its last acknowledgement.
@@ -66,6 +69,7 @@ impl Contact {
             heard: now.saturating_sub(unheard.max(seat.silence)),
             vouched: Time::ZERO,
             answered: None,
+            ip: None,
             support: None,
             silences: Silences::new(),
             awaits_view: false,
@@ -187,11 +191,11 @@ impl Membership {
         let (Some(contact), Standing::Member(report)) = (contact, &standing) else {
             return self.on_ack_of_stranger(now, sender, sent, standing);
         };
-        contact.answered = Some(now);
+        (contact.answered, contact.ip) = (Some(now), sender.ip);
         contact.silences.clone_from(&report.silences);
         contact.awaits_view = shares_view && report.awaits_view;
         if shares_view && report.supports {
-            contact.support = contact.support.max(Some(sent.min(now)));
+            contact.support = contact.support.max(Some(sent));
         }
         if self.stage == Stage::Outside {
             self.on_ack_to_visitor(now);

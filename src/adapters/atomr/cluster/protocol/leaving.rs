@@ -14,9 +14,7 @@ impl Membership {
     /// The next tick should be a whole interval later.
     pub(crate) fn leave(&mut self, now: Time) {
         match self.stage {
-            Stage::Outside => {
-                self.enter(Stage::Ended { removal: Removal::Left, is_confirmed: true });
-            }
+            Stage::Outside => self.end(now, Removal::Left),
             Stage::Member => {
                 self.enter(Stage::Leaving { until: now + self.own.lease.heartbeat_interval() });
                 self.note_leaving(self.own.id, None);
@@ -47,7 +45,8 @@ impl Membership {
             Stage::Left { .. } | Stage::Removed { .. } => Removal::Left,
             _ => removal,
         };
-        if let Some(view) = self.view.as_deref().filter(|_| self.is_seated()) {
+        // An outsider may have been admitted without knowing it.
+        if let Some(view) = self.view.as_deref() {
             let farewell = Farewell {
                 has_left: matches!(removal, Removal::Left | Removal::ShutDown),
                 view: view.clone(),
@@ -57,7 +56,7 @@ impl Membership {
             let to = self.addresses(|id| self.contacts[&id].end.is_none());
             self.send(to, Body::Farewell(Box::new(farewell)));
         }
-        let is_confirmed = matches!(self.stage, Stage::Removed { .. });
+        let is_confirmed = matches!(self.stage, Stage::Outside | Stage::Removed { .. });
         self.enter(Stage::Ended { removal, is_confirmed });
     }
 
@@ -150,6 +149,7 @@ impl Membership {
         if self.is_behind(Some(view.position())) {
             self.install(now, view);
         }
+        self.candidates.retain(|_, (record, ..)| record.id != sender.id);
         if !self.is_seated() || !self.has_seat(sender) {
             return;
         }
@@ -162,10 +162,15 @@ impl Membership {
     }
 
     /// `sender` has acknowledged a ping of the time `sent`. If a member had its address before that, the member has ended.
+    ///
+    /// A name can move to another host while its process still runs. That must not make a second oldest member, so its lease decides then.
     pub(super) fn note_restart(&mut self, now: Time, sender: Sender<'_>, sent: Time) {
-        let before = self.ids(|it| it.address == *sender.address && it.since <= sent);
-        for member in before.into_iter().filter(|id| *id != sender.id) {
-            self.note_end(now, member, End::Silent, false);
+        let oldest = self.seats().first().map(|seat| seat.record.id);
+        for member in self.ids(|it| it.address == *sender.address && it.since <= sent) {
+            let may_run = Some(member) == oldest && self.contacts[&member].ip != sender.ip;
+            if member != sender.id && !may_run {
+                self.note_end(now, member, End::Silent, false);
+            }
         }
     }
 

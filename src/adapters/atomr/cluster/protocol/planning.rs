@@ -14,8 +14,12 @@ impl Membership {
         premises: &Premises,
         reports: &Reports<'_>,
     ) -> View {
-        let mut next =
-            View { number: view.number + 1, seats: Vec::new(), left: Vec::new(), ..*view };
+        let mut next = View {
+            number: view.number.saturating_add(1),
+            seats: Vec::new(),
+            left: Vec::new(),
+            ..*view
+        };
         for seat in &view.seats {
             let id = seat.record.id;
             let contact = &self.contacts[&id];

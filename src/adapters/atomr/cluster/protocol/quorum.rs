@@ -46,7 +46,7 @@ pub(super) enum Verdict {
 #[derive(Clone)]
 pub(crate) struct Voters {
     strategy: Arc<dyn DowningStrategy>,
-    /// The oldest first, each as the strategy sees it.
+    /// Each as the strategy sees it, the oldest first.
     all: Arc<[(ProcessId, Member)]>,
 }
 
@@ -56,7 +56,10 @@ impl Voters {
     }
 
     pub(super) fn elect(&mut self, view: &View) {
-        let ranked = view.voters().zip(1..).map(|(seat, up_number)| {
+        let mut voters = Vec::from_iter(view.voters());
+        // A suspect is probably dead, and must not win a tie.
+        voters.sort_by_key(|seat| seat.is_suspect);
+        let ranked = voters.into_iter().zip(1..).map(|(seat, up_number)| {
             (seat.record.id, Member { up_number, ..seat.member(MemberStatus::Up) })
         });
         self.all = ranked.collect();

@@ -91,7 +91,9 @@ impl Hosts {
 
     fn deliver(&mut self, Packet { from, to, message }: Packet) -> Vec<Packet> {
         let from = self.processes[from].own.address.clone();
-        self.act(to, |process, now| process.receive(now, &from, Arc::unwrap_or_clone(message)))
+        self.act(to, |process, now| {
+            process.receive(now, &from, None, Arc::unwrap_or_clone(message))
+        })
     }
 
     /// Delivers `packets` and all that follows from them, as far as each `passes`.

@@ -98,7 +98,7 @@ impl Model for Rivals {
                         let Record { id, address, .. } = record(host, 1);
                         process.note_restart(
                             now,
-                            Sender { address: &address, id, position: None },
+                            Sender { address: &address, ip: None, id, position: None },
                             now,
                         );
                     }
