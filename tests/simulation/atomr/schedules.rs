@@ -36,6 +36,8 @@ enum Action {
     /// Drops the packets from the first host of each pair to the second.
     Break(Vec<(usize, usize)>),
     Heal(Vec<(usize, usize)>),
+    /// Notes that these hosts are the ones that are cut off, for this time.
+    Disturb(Vec<usize>, Duration),
 }
 
 #[derive(Debug)]
@@ -79,9 +81,12 @@ impl Schedule {
     }
 
     fn add_fault(&mut self, random: &mut Random, at: Duration) {
-        let victim = self.spared + random.below(self.hosts - self.spared);
-        // Most faults last about as long as the lease, or as the time until a removal.
-        let (shortest, longest) = random.pick(&[(0, 5_000), (15_000, 30_000), (5_000, 45_000)]);
+        // The first host is the oldest member and the lowest seed.
+        let choices = if random.chance(0.3) { 1 } else { self.hosts - self.spared };
+        let victim = self.spared + random.below(choices);
+        // Most faults last about as long as the lease, or as the time until a removal. Some outlast a restart too.
+        let (shortest, longest) =
+            random.pick(&[(0, 5_000), (15_000, 30_000), (5_000, 45_000), (40_000, 100_000)]);
         let lasts = random.millis(shortest, longest);
         match random.below(11) {
             kind @ (0 | 1) => {
@@ -103,7 +108,7 @@ impl Schedule {
             // A crash loop, or short-lived members.
             8 => {
                 let life = random.millis(1_000, 10_000);
-                for round in 0..random.between(2, 6) as u32 {
+                for round in 0..=(lasts.as_millis() / (life + secs(2)).as_millis()) as u32 {
                     let at = at + (life + secs(2)) * round;
                     self.actions.extend([
                         (at, Action::Crash(victim)),
@@ -138,6 +143,7 @@ impl Schedule {
                         _ => {}
                     }
                 }
+                self.actions.push((at, Action::Disturb(inside, lasts)));
                 self.actions.push((at, Action::Break(links.clone())));
                 self.actions.push((at + lasts, Action::Heal(links)));
             }
@@ -161,6 +167,10 @@ struct Run {
     /// How many links are broken, and until when nodes may miss each other although none is.
     broken: usize,
     unsettled_until: Instant,
+    /// For each host, the end of its last fault.
+    calm_since: Vec<Instant>,
+    /// How long a calm majority may have no oldest member.
+    patience: Duration,
     /// When a process was last the oldest.
     had_oldest: Instant,
 }
@@ -193,7 +203,20 @@ impl Run {
 
     async fn apply(&mut self, action: &Action) {
         let simulation = self.world.simulation.clone();
+        let (disturbed, time) = match action {
+            Action::Start(host)
+            | Action::Leave(host)
+            | Action::Crash(host)
+            | Action::Answer(host, _) => (vec![*host], Duration::ZERO),
+            Action::Pause(host, time) | Action::Suspend(host, time) => (vec![*host], *time),
+            Action::Disturb(hosts, time) => (hosts.clone(), *time),
+            Action::SetClockBack(_) | Action::Break(_) | Action::Heal(_) => Default::default(),
+        };
+        for host in disturbed {
+            self.calm_since[host] = self.calm_since[host].max(Instant::now() + time);
+        }
         match *action {
+            Action::Disturb(..) => {}
             Action::Start(host) => self.start(host).await,
             Action::SetClockBack(host) => _ = self.clocks_behind.insert(host),
             Action::Answer(host, ref answer) => self.world.set_answer(host, answer.as_deref()),
@@ -239,25 +262,34 @@ impl Run {
         self.unsettled_until = self.unsettled_until.max(Instant::now() + time + secs(5));
     }
 
-    /// Notes the manual's limit: most seeds are outside the cluster, and may be cut off from it. Fails if a spared majority has had no
-    /// oldest member for a minute.
-    fn check_oldest(&mut self, spared: usize) {
+    /// Notes the manual's limit: most seeds are outside the cluster, and may be cut off from it. Fails if most hosts and most seeds have
+    /// been calm for a minute without an oldest member.
+    fn check_oldest(&mut self) {
         let (world, now) = (&mut self.world, Instant::now());
         let members = world.members();
         let inside = members.iter().filter(|it| SEED_HOSTS.contains(&world[**it].host)).count();
         let may_be_cut_off = self.broken > 0 || now < self.unsettled_until;
         world.is_beyond_limit |= inside < 2 && !members.is_empty() && may_be_cut_off;
-        if members.iter().any(|it| world[*it].oldest() == Some(*it)) {
+        if members.iter().any(|it| world[*it].is_oldest()) {
             self.had_oldest = now;
         }
-        assert!(spared == 0 || now < self.had_oldest + secs(60), "no oldest\n{}", world.describe());
+        let is_calm = |host: &usize| {
+            world.on_host(*host).is_some() && now >= self.calm_since[*host] + self.patience
+        };
+        let has_majority = 2 * (0..self.hosts).filter(is_calm).count() > self.hosts
+            && SEED_HOSTS.into_iter().filter(is_calm).count() >= 2;
+        assert!(
+            !has_majority || now < self.had_oldest + self.patience,
+            "no oldest\n{}",
+            world.describe()
+        );
     }
 
     /// Lets time pass, and supervises the processes.
     async fn run_until(&mut self, end: Instant, spared: usize) {
         while Instant::now() < end {
             self.world.run(STEP.min(end - Instant::now())).await;
-            self.check_oldest(spared);
+            self.check_oldest();
             for process in self.world.running() {
                 let Some(removal) = self.world[process].removal() else { continue };
                 let host = self.world[process].host;
@@ -302,6 +334,7 @@ async fn run(seed: u64, recipe: Recipe) {
     }
     let (from, to) = schedule.backlog;
     world.simulation.set_link(&address(from), &address(to), schedule.link.clone().rate(50_000));
+    let founding = if schedule.has_one_name { secs(35) } else { secs(0) };
     let mut run = Run {
         world,
         recipe,
@@ -314,12 +347,13 @@ async fn run(seed: u64, recipe: Recipe) {
         clocks_behind: BTreeSet::new(),
         broken: 0,
         unsettled_until: Instant::now(),
+        calm_since: vec![Instant::now(); schedule.hosts],
+        patience: founding + secs(60),
         had_oldest: Instant::now(),
     };
     for host in 0..schedule.first {
         run.start(host).await;
     }
-    let founding = if schedule.has_one_name { secs(35) } else { secs(0) };
     run.world.settle(founding + secs(20)).await;
     run.had_oldest = Instant::now();
 

@@ -91,6 +91,10 @@ impl Process {
         Member::oldest(&self.snapshot().state.members).map(number)
     }
 
+    pub(super) fn is_oldest(&self) -> bool {
+        matches!(&self.engine, Some(Engine::Cluster(cluster)) if cluster.is_oldest())
+    }
+
     pub(super) fn removal(&self) -> Option<Removal> {
         match &self.engine {
             Some(Engine::Cluster(cluster)) => {
@@ -420,8 +424,7 @@ impl World {
         for &process in &running {
             self.check_new_events(process)?;
         }
-        let is_oldest = |process: &&usize| matches!(&self[**process].engine, Some(Engine::Cluster(it)) if it.is_oldest());
-        let oldest = Vec::from_iter(running.iter().filter(is_oldest));
+        let oldest = Vec::from_iter(running.iter().filter(|it| self[**it].is_oldest()));
         if oldest.len() > 1 && !self.is_beyond_limit {
             return Err(format!("{oldest:?} are all the oldest"));
         }
@@ -433,12 +436,15 @@ impl World {
         let events = log.lock().unwrap().events[self[process].checked..].to_vec();
         self.processes[process].checked += events.len();
         for (at, (name, member)) in events.iter().filter_map(|(at, it)| Some((at, about(it)?))) {
+            if name != "removed" {
+                continue;
+            }
             let subject = number(member);
             let ends = [self[subject].ended, self[subject].removed(subject)];
             let cannot_know = self.is_beyond_limit
                 || self[subject].events_about(subject).is_empty()
                 || self[subject].wakes.is_some_and(|wakes| *at <= wakes);
-            if name == "removed" && !cannot_know && !ends.iter().flatten().any(|end| end <= at) {
+            if !cannot_know && !ends.iter().flatten().any(|end| end <= at) {
                 return Err(format!(
                     "{process} has removed {subject}, which still counts itself a member"
                 ));
