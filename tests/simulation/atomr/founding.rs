@@ -155,6 +155,23 @@ fn nodes_that_leave_while_they_join_do_not_outvote_the_founder() {
     });
 }
 
+#[test]
+fn joiner_that_was_admitted_and_removed_unawares_learns_it() {
+    repeat("removed_unawares", 1, async |seed| {
+        let link = Link::new().delay(secs(1) / 50);
+        let mut world = World::on(seed, link, &[0, 1]).form(2, CLUSTER).await;
+        let joiner = world.start_now(2, CLUSTER).await;
+        while !world[joiner].waits_for().await.contains("yet to admit") {
+            world.run(secs(1) / 1000).await;
+        }
+        world.set_partition(&[2], &[0, 1], true);
+        world.run(secs(40)).await;
+        assert!(world[0].removed(joiner).is_some() && world[joiner].removal().is_none());
+        world.set_partition(&[2], &[0, 1], false);
+        world.until(secs(20), |world| world[joiner].removal().is_some()).await;
+    });
+}
+
 #[tokio::test(start_paused = true)]
 async fn first_of_three_processes_founds_on_the_in_process_network() {
     let config = Config::builder("sys").build().unwrap();

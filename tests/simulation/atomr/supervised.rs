@@ -73,6 +73,21 @@ fn oldest_whose_name_moves_to_another_host_keeps_its_lease() {
     });
 }
 
+/// The oldest member's side wins the tie, and still has both of its processes.
+#[test]
+fn name_that_moves_does_not_turn_a_tie() {
+    repeat("does_not_turn_a_tie", 2, async |seed| {
+        let mut world = World::new(seed, &[0, 1, 2]).form(4, CLUSTER).await;
+        world.set_partition(&[0, 3], &[1, 2], true);
+        // The oldest member keeps its connection to the first process of that name.
+        world.simulation.set_records(&host_name(3), Some(Vec::new()));
+        world.start(3, CLUSTER).await;
+        world.set_partition(&[0], &[3], true);
+        world.run(secs(60)).await;
+        assert!(world[0].is_oldest() && world[1].removal().is_some(), "{}", world.describe());
+    });
+}
+
 #[test]
 fn youngest_survives_a_crash_and_then_a_shutdown() {
     repeat("crash_and_then_a_shutdown", 2, async |seed| {
@@ -228,10 +243,10 @@ fn majority_may_shut_down_at_once() {
     });
 }
 
-/// CPU time includes the simulated network and the checks.
+/// CPU time includes the simulated network.
 ///
 /// ```text
-/// cargo test --release --all-features --test simulation large_cluster -- --ignored --nocapture
+/// cargo test --all-features --test simulation large_cluster -- --ignored --nocapture
 /// ```
 #[test]
 #[ignore = "takes minutes"]

@@ -7,6 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::message::{Intent, Seeker, Standing};
@@ -108,6 +109,8 @@ pub(super) struct Search {
     is_ordered: bool,
     /// Whether a winning set of its view responds.
     pub(super) may_join: bool,
+    /// The last view in which it has asked for a seat.
+    pub(super) asked: Option<Arc<View>>,
     obstacle: Obstacle,
 }
 
@@ -123,6 +126,7 @@ impl Search {
             is_ready: false,
             is_ordered: false,
             may_join: false,
+            asked: None,
             obstacle: Obstacle::Discovery(DISCOVERY_TIME),
         }
     }
@@ -248,7 +252,9 @@ impl Membership {
     pub(super) fn on_ack_to_visitor(&mut self, now: Time) {
         self.search.quiet_since = now;
         if !self.search.may_join && self.reaches_voters(now) {
-            self.search.may_join = true;
+            (self.search.may_join, self.has_news) = (true, true);
+            self.search.asked.clone_from(&self.view);
+            self.search.obstacle = Obstacle::Admission;
             self.ping_all(now);
         }
     }
@@ -267,7 +273,7 @@ impl Membership {
             self.contacts.clear();
         }
         if self.view.is_some() {
-            self.search.may_join = self.reaches_voters(now);
+            self.search.may_join &= self.reaches_voters(now);
             let is_silent = |id| !self.contacts[&id].responds(now, self.own.lease);
             self.search.obstacle = match self.search.may_join {
                 true => Obstacle::Admission,

@@ -23,7 +23,7 @@ pub(crate) enum Phase {
 /// How this process knows that a member has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum End {
-    /// Another process has its address, or its transport has said goodbye.
+    /// Another process has its socket, or its transport has said goodbye.
     Silent,
     /// It has said farewell in this view, with these votes.
     Farewell { view: u64, acceptor: Box<Acceptor> },

@@ -129,17 +129,22 @@ impl Membership {
         }
     }
 
+    fn note_down(&mut self, now: Time, member: ProcessId) {
+        let Some(contact) = self.contacts.get_mut(&member) else { return };
+        contact.removal.get_or_insert(now + contact.lease.removal_margin());
+        if contact.phase == Phase::Up {
+            (contact.phase, self.has_news) = (Phase::Down, true);
+        }
+    }
+
     fn note_end(&mut self, now: Time, member: ProcessId, end: End, has_left: bool) {
         if has_left {
             self.note_leaving(member, Some(now));
         }
-        let Some(contact) = self.contacts.get_mut(&member) else { return };
-        contact.removal.get_or_insert(now + contact.lease.removal_margin());
-        if !matches!(contact.end, Some(End::Farewell { .. })) {
+        self.note_down(now, member);
+        let contact = self.contacts.get_mut(&member);
+        if let Some(contact) = contact.filter(|it| !matches!(it.end, Some(End::Farewell { .. }))) {
             contact.end = Some(end);
-        }
-        if contact.phase == Phase::Up {
-            (contact.phase, self.has_news) = (Phase::Down, true);
         }
     }
 
@@ -163,13 +168,16 @@ impl Membership {
 
     /// `sender` has acknowledged a ping of the time `sent`. If a member had its address before that, the member has ended.
     ///
-    /// A name can move to another host while its process still runs. That must not make a second oldest member, so its lease decides then.
+    /// A name can move to another host while its process still runs and votes. A quorum may drop that process all the same, unless it
+    /// is the oldest.
     pub(super) fn note_restart(&mut self, now: Time, sender: Sender<'_>, sent: Time) {
         let oldest = self.seats().first().map(|seat| seat.record.id);
-        for member in self.ids(|it| it.address == *sender.address && it.since <= sent) {
-            let may_run = Some(member) == oldest && self.contacts[&member].ip != sender.ip;
-            if member != sender.id && !may_run {
+        let before = self.ids(|it| it.address == *sender.address && it.since <= sent);
+        for member in before.into_iter().filter(|id| *id != sender.id) {
+            if self.contacts[&member].ip == sender.ip {
                 self.note_end(now, member, End::Silent, false);
+            } else if Some(member) != oldest {
+                self.note_down(now, member);
             }
         }
     }
@@ -187,7 +195,11 @@ impl Membership {
 
     /// A node has quarantined this process. If it is a member, it has removed this one.
     pub(crate) fn on_quarantined_by(&mut self, now: Time, peer: &Address) {
-        if self.lists(peer) {
+        // An outsider may have been admitted and removed while it was cut off.
+        let asked = self.search.asked.as_deref().filter(|_| self.stage == Stage::Outside);
+        let was_asked =
+            asked.is_some_and(|it| it.seats.iter().any(|seat| seat.record.address == *peer));
+        if self.lists(peer) || was_asked {
             self.end(now, Removal::Downed);
         }
     }
