@@ -176,3 +176,23 @@ fn three_members_agree() {
 fn four_members_agree() {
     check(Rivals { size: 4, has_late_responses: false });
 }
+
+/// The models end only one member, and then any two quorums share another.
+#[test]
+fn farewells_pass_on_a_view_that_may_have_been_chosen() {
+    let mut hosts = Rivals { size: 5, has_late_responses: true }.init_states().remove(0).hosts;
+    let mut among_three = |it: &Packet| it.to < 3 && matches!(it.message.body, Body::Paxos(_));
+    let prepares = hosts.act(0, Membership::begin_round);
+    hosts.flood(prepares, &mut among_three);
+    let accepts = hosts.act(0, |process, now| _ = process.propose(now));
+    hosts.flood(accepts, &mut among_three);
+    for host in [1, 2] {
+        let farewells = hosts.act(host, |process, now| process.end(now, Removal::ShutDown));
+        hosts.flood(farewells, &mut |packet| packet.to > 2);
+    }
+    let prepares = hosts.act(4, Membership::begin_round);
+    hosts.flood(prepares, &mut |packet| packet.to > 2);
+    let accepts = hosts.act(4, |process, now| _ = process.propose(now));
+    hosts.flood(accepts, &mut |packet| packet.to > 2);
+    assert!(hosts.processes[4].lists(&address(5)) && !hosts.has_forked);
+}
