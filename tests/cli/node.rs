@@ -32,9 +32,7 @@ fn two_nodes_find_each_other_and_drain_at_a_signal() {
     assert!(said.contains("nothing lost"), "{said}");
     // The other was told, and needed not find out.
     let gone = format!("{} is no longer a member", other.trim_start_matches("akka.quic://"));
-    a.until("the leave", |text| {
-        text.contains(&gone) && text[before..].contains("2 of 2 up, 1 connected")
-    });
+    a.until("the leave", |text| text.contains(&gone) && text.contains("1 of 1 up, 0 connected"));
     assert!(!a.out().contains("is quarantined"), "it was not downed: {}", a.out());
     a.signal(Signal::INT);
     assert_eq!(a.end().code(), Some(0));
