@@ -303,6 +303,10 @@ async fn a_downed_member_that_comes_back_later_has_the_whole_time_to_connect() {
         DaemonConfig { gossip_interval: GOSSIP },
     ));
     daemon.join(Member::new(transport.address().into(), vec![]));
+    // Only a majority downs a member.
+    let witness = ClusterTransport::in_process(config().build().unwrap(), &network, "b").unwrap();
+    witness.on_gossip(tokio::sync::mpsc::unbounded_channel::<GossipPdu>().0).unwrap();
+    daemon.join(Member::new(witness.address().into(), vec![]));
     let after = Duration::from_secs(20);
     let helper = down_lost_members(&transport, &daemon, after);
     let other = AtomrAddress::remote("akka.quic", "cluster", "other", 1);

@@ -19,7 +19,7 @@ use crate::member::Context;
 use crate::operation::{Cause, Failure, Kind, Operation};
 use crate::workload::actors;
 
-/// How long the seeds wait before they found the cluster.
+/// How long the first process waits before it founds the cluster.
 pub(crate) const FOUNDING: Seconds = 5.0;
 
 /// The lease of `atomr::Cluster`, and the times that its documentation derives from it.
@@ -79,7 +79,13 @@ impl Engine {
         });
         let cluster = Cluster::builder(system, node).roles([own.to_string()]).events(bus);
         actors::serve(system, cluster.actors(), cx);
+        // The workload's interceptor wants values that only a real request has.
+        let cluster = cluster.admit(|peer| peer.identity().is_some());
         let cluster = cluster.lease(Duration::from_secs_f64(lease.0)).join(seeds).unwrap();
+        // The seeds are one name, for which founding would take most of a short run.
+        if own == 1 {
+            cluster.found();
+        }
         Self::Atomr { cluster, lease, group: Group::watch(node, watched, Vec::clone), _events }
     }
 

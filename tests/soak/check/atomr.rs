@@ -103,7 +103,7 @@ fn long_silence(
     }
 }
 
-/// The lowest seed is the first oldest member. No two processes are the oldest at once, and one is, except shortly after a fault.
+/// The founder is the first oldest member. No two processes are the oldest at once, and one is, except shortly after a fault.
 fn oldest(history: &History, excuses: &Excuses, found: &mut Vec<Violation>) {
     let term = |process: &Process| {
         let mut samples = process.entries.iter().filter_map(|(at, entry)| match entry {
