@@ -62,6 +62,7 @@ struct Effects {
     replaces: Option<Span>,
     loses_tells: Option<Span>,
     splits_cluster: Option<Span>,
+    delays_join: Option<Span>,
     loses_packets: Option<Span>,
     quarantines: Option<Span>,
 }
@@ -75,6 +76,7 @@ impl Effects {
             replaces: None,
             loses_tells: None,
             splits_cluster: None,
+            delays_join: None,
             loses_packets: None,
             quarantines: None,
         }
@@ -204,7 +206,7 @@ impl Excuses {
                 loses_tells: Some(start..f64::MAX),
                 ..disconnect(f64::from(u32::MAX), RECOVERY)
             },
-            Fault::Restart { kill, .. } => {
+            Fault::Restart { member, kill, new_ip } => {
                 let is_outage = |other: &&Applied| {
                     other.fault == Fault::DnsOutage && overlap(&other.span, span)
                 };
@@ -214,7 +216,23 @@ impl Excuses {
                 };
                 let quarantines =
                     effects.breaks.clone().filter(|_| kill && history.lease().is_some());
-                Effects { loses_tells: effects.breaks.clone(), quarantines, ..effects }
+                // An oldest member that comes back on another IP address keeps its lease.
+                let mut killed =
+                    history.running_at(start).filter(|it| kill && it.life.member == member);
+                let was_oldest = killed
+                    .any(|it| it.entries.iter().any(|(_, it)| matches!(it, Entry::Oldest { .. })));
+                let lease = history.lease().filter(|_| new_ip && was_oldest);
+                let delays_join = lease.and_then(|lease| until(*applied, lease.removal()));
+                let splits =
+                    [effects.splits_cluster.clone(), delays_join.clone()].into_iter().flatten();
+                let splits_cluster = splits.max_by(|a, b| a.end.total_cmp(&b.end));
+                Effects {
+                    loses_tells: effects.breaks.clone(),
+                    quarantines,
+                    delays_join,
+                    splits_cluster,
+                    ..effects
+                }
             }
             Fault::NewIp(_) => disconnect(*applied, RECOVERY),
             Fault::Pause(_) => silence(IDLE_TIMEOUT, PROMPT),
@@ -270,7 +288,9 @@ impl Excuses {
         let excusing =
             pairs.iter().filter(|pair| operation.kind != Kind::Shutdown || pair.0 != member);
         let delays = excusing.flat_map(|pair| self.spans(*pair, |e| &e.delays));
-        let held_up = covered(span, delays.chain(self.stalls(&members, span)));
+        let joining =
+            self.spans(pairs[0], |e| &e.delays_join).filter(|_| operation.kind == Kind::Join);
+        let held_up = covered(span, delays.chain(joining).chain(self.stalls(&members, span)));
         let is_lossy = self.spans(pairs[0], |e| &e.loses_packets).any(|loss| overlap(&loss, span));
         // Large messages share capacity and their member's thread. Tells and asks wait for those in their lane, and a drain for all.
         use Kind as K;
