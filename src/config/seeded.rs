@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
+use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -38,7 +39,7 @@ pub(crate) struct Hosts {
     /// The host whose resolver this is.
     viewer: Option<String>,
     #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
-    is_bound: Arc<dyn Fn(SocketAddr) -> bool + Send + Sync>,
+    is_bound: Arc<dyn Fn(SocketAddr) -> bool + Send + Sync + RefUnwindSafe>,
 }
 
 impl fmt::Debug for Hosts {
@@ -62,7 +63,9 @@ type Records = Option<Vec<IpAddr>>;
 
 impl Hosts {
     #[cfg(feature = "simulation")]
-    pub(crate) fn new(is_bound: impl Fn(SocketAddr) -> bool + Send + Sync + 'static) -> Self {
+    pub(crate) fn new(
+        is_bound: impl Fn(SocketAddr) -> bool + Send + Sync + RefUnwindSafe + 'static,
+    ) -> Self {
         Self { names: Arc::default(), viewer: None, is_bound: Arc::new(is_bound) }
     }
 
