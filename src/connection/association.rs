@@ -92,7 +92,7 @@ pub(crate) enum Input {
     Renew { fresh: bool },
     /// The user wants the connection closed. It is dialled again after a wait.
     Disconnect,
-    /// The user refuses this incarnation of the peer, and all earlier ones. The peer may already have a later
+    /// The user refuses this incarnation of the peer, and the earlier ones that the node has met. The peer may already have a later
     /// incarnation, or still an earlier one.
     Quarantine { incarnation: Incarnation },
     /// The node shuts down.
@@ -179,7 +179,7 @@ pub(crate) struct AssociationMachine {
     superseded: u32,
     /// Until when to dial a lost peer although there is nothing to send.
     reconnect_until: Option<Instant>,
-    /// The incarnation of the peer that is refused, with all earlier ones.
+    /// The incarnation of the peer that is refused, with the earlier ones that the node has met.
     quarantined: Option<Incarnation>,
     /// How many dials in a row have failed to replace the active link.
     renewals_failed: u32,

@@ -73,7 +73,7 @@ pub(crate) struct Status {
     pub(crate) quarantine: Option<Incarnation>,
     /// Incarnations that the user has quarantined, although a later one is known or refused. The driver takes them.
     pub(crate) keep_out: Vec<Incarnation>,
-    /// The incarnation of the peer that is refused, with all earlier ones.
+    /// The incarnation of the peer that is refused, with the earlier ones that the node has met.
     pub(crate) quarantined: Option<Incarnation>,
     /// The lanes that are or were stuck.
     pub(crate) stuck: BTreeMap<u8, Stuck>,

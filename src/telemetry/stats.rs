@@ -24,7 +24,7 @@ pub struct PeerStats {
     pub state: PeerState,
     /// The peer's incarnation in the present or last association.
     pub incarnation: Option<Incarnation>,
-    /// The incarnation of the peer that is [quarantined](crate::Peer::quarantine). All earlier ones are refused
+    /// The incarnation of the peer that is [quarantined](crate::Peer::quarantine). Earlier ones that the node has met are refused
     /// too.
     pub quarantined: Option<Incarnation>,
     /// For how long the node has needed a connection to the peer without having one. `None` while the peer is connected, or no

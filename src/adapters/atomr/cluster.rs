@@ -67,7 +67,8 @@ const INBOX_MESSAGES: usize = 256;
 /// [quarantine](crate::Peer::quarantine) its process. A node is a member only once: to join again, start a new
 /// [`ClusterTransport`].
 ///
-/// Clones are handles to the same membership, and keep the node alive. When the last one is dropped, the node leaves.
+/// Clones are handles to the same membership, and keep the node alive. When the last one is dropped, the node leaves at once, so
+/// another member may be the oldest straight away. [`leave`](Self::leave) gives singletons a heartbeat to stop.
 #[derive(Clone)]
 #[must_use = "dropping the last handle leaves the cluster"]
 #[doc(alias("membership", "split_brain_resolver"))]

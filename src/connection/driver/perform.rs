@@ -152,7 +152,7 @@ impl<B: Backend> Driver<B> {
         self.attach_writers();
     }
 
-    /// Refuses this incarnation of the peer and all earlier ones, because the user asked for it.
+    /// Refuses this incarnation of the peer and the earlier ones that the node has met, because the user asked for it.
     pub(super) fn quarantine(&mut self, incarnation: Incarnation) {
         let before = self.association.quarantined();
         self.feed(Input::Quarantine { incarnation });

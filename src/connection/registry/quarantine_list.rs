@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use crate::util::sync::Mutex;
 use crate::wire::address::{Address, Incarnation};
 
-/// Which incarnation is refused at each address, with all earlier ones. The oldest entry comes first.
+/// Which incarnation is refused at each address. The oldest entry comes first.
 pub(crate) struct QuarantineList {
     /// How many addresses are remembered. Beyond that the oldest entry is dropped.
     limit: usize,
@@ -17,7 +17,7 @@ impl QuarantineList {
         Self { limit, known: Mutex::default() }
     }
 
-    /// Remembers that the incarnation `life` is refused, and all earlier ones.
+    /// Remembers that the incarnation `life` is refused.
     pub(crate) fn put(&self, address: &Address, life: Incarnation) {
         let mut known = self.known.lock();
         known.retain(|(other, _)| other != address);
