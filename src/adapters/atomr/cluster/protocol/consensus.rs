@@ -12,7 +12,7 @@ use super::quorum::{Premises, Reports};
 use super::view::{ProcessId, View};
 use super::{Membership, Sender, Time};
 
-/// After so many heartbeat intervals a proposer begins anew, because its promises are outdated. A round takes at most five.
+/// After so many heartbeat intervals a proposer starts a new round, because its promises are outdated. A round takes at most five.
 const ROUND_HEARTBEATS: u32 = 6;
 
 /// A voter lets each older one go first for a heartbeat interval, but no more than so many.

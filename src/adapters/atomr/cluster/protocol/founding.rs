@@ -337,8 +337,12 @@ impl Membership {
     }
 
     fn check_backing(&self, now: Time) -> Result<(), Obstacle> {
-        let is_rival = |it: &Seeker| it.is_ready && it.record.address < self.own.address;
-        match self.search.seekers(now).find(|it| is_rival(it) || it.backs != Some(self.own.id)) {
+        let is_lower_and_ready = |it: &Seeker| it.is_ready && it.record.address < self.own.address;
+        match self
+            .search
+            .seekers(now)
+            .find(|it| is_lower_and_ready(it) || it.backs != Some(self.own.id))
+        {
             Some(other) => Err(Obstacle::Founder(other.record.address.clone())),
             None => Ok(()),
         }

@@ -1,4 +1,4 @@
-//! Two members never install different views with one number, in whatever order the messages of rival rounds arrive or get lost.
+//! Two members never install different views with one number, in whatever order the messages of competing rounds arrive or get lost.
 
 use stateright::Property;
 
@@ -6,7 +6,7 @@ use super::*;
 use crate::adapters::atomr::cluster::protocol::message::Paxos;
 
 /// The oldest and the youngest member each want to admit another joiner, while one member ends.
-struct Rivals {
+struct CompetingProposers {
     size: usize,
     /// Whether a response can be late. Otherwise it arrives at once or never.
     has_late_responses: bool,
@@ -50,7 +50,7 @@ enum Action {
     },
 }
 
-impl Model for Rivals {
+impl Model for CompetingProposers {
     type State = State;
     type Action = Action;
 
@@ -164,23 +164,24 @@ impl Model for Rivals {
 
 #[test]
 fn two_members_agree() {
-    check(Rivals { size: 2, has_late_responses: true });
+    check(CompetingProposers { size: 2, has_late_responses: true });
 }
 
 #[test]
 fn three_members_agree() {
-    check(Rivals { size: 3, has_late_responses: true });
+    check(CompetingProposers { size: 3, has_late_responses: true });
 }
 
 #[test]
 fn four_members_agree() {
-    check(Rivals { size: 4, has_late_responses: false });
+    check(CompetingProposers { size: 4, has_late_responses: false });
 }
 
 /// The models end only one member, and then any two quorums share another.
 #[test]
 fn farewells_pass_on_a_view_that_may_have_been_chosen() {
-    let mut hosts = Rivals { size: 5, has_late_responses: true }.init_states().remove(0).hosts;
+    let mut hosts =
+        CompetingProposers { size: 5, has_late_responses: true }.init_states().remove(0).hosts;
     let mut among_three = |it: &Packet| it.to < 3 && matches!(it.message.body, Body::Paxos(_));
     let prepares = hosts.act(0, Membership::begin_round);
     hosts.flood(prepares, &mut among_three);
