@@ -138,8 +138,8 @@ fn a_killed_member_is_downed_and_lines_can_be_json() {
             line["status"]["up"] == 2 && line["status"]["gossip_round_trip_ms"]["p99"].is_number()
         })
     });
-    // Only a majority downs a member.
-    let _c = Running::node(&dir, &["--down-after", "1s", "--join", &address]);
+    // Only a majority downs a member. Only the node that downs it quarantines it, so this one leaves that to `a`.
+    let _c = Running::node(&dir, &["--down-after", "0", "--join", &address]);
     a.until("three members", |text| text.contains("3 of 3 up, 2 connected"));
     let before = a.out().len();
     b.signal(Signal::KILL);
