@@ -68,6 +68,7 @@ use std::num::NonZeroU32;
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use tokio::runtime::Handle;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::coop;
 
@@ -76,6 +77,7 @@ use crate::error::HandlerExists;
 use crate::messaging::sink::gossip_inbox;
 use crate::transport::ClusterTransport;
 use crate::typed::group::Group;
+use crate::util::standby::cover_on;
 use crate::wire::address::{Address, AddressError, Incarnation};
 use engine::Engine;
 
@@ -244,10 +246,11 @@ impl Swim {
         let swim =
             Self { commands, changes: changes.downgrade(), view: view.subscribe(), group, system };
         let engine = Engine::new(transport, identity, config, changes, view);
-        match transport.node().config.runtime {
-            Runtime::Isolated => transport.runtime().spawn(engine.run(receiver, packets)),
-            _ => tokio::spawn(engine.run(receiver, packets)),
+        let runtime = match transport.node().config.runtime {
+            Runtime::Isolated => transport.runtime().clone(),
+            _ => Handle::current(),
         };
+        runtime.spawn(cover_on(&runtime, engine.run(receiver, packets)));
         Ok(swim)
     }
 

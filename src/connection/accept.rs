@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::Instant;
 
 use self::admission::{Backlog, Handshakes, Queued, Slot};
 use self::discovery::Discovery;
@@ -23,6 +23,8 @@ use crate::messaging::handlers::Handlers;
 use crate::node_state::{NodeState, Phase};
 use crate::peer::{Origin, PeerCore};
 use crate::telemetry::event::Event;
+use crate::util::standby::time::{sleep, timeout_at};
+use crate::util::standby::{cover, cover_on};
 use crate::wire::address::Address;
 
 /// The error of a connection that has sent no hello yet when another host gets its slot.
@@ -52,7 +54,7 @@ impl<B: Backend> Hub<B> {
         });
         let registry = Arc::clone(&hub.registry);
         let discovery = Arc::downgrade(&hub);
-        node.runtime.spawn(run(hub));
+        node.runtime.spawn(cover_on(&node.runtime, run(hub)));
         (registry, discovery)
     }
 
@@ -141,7 +143,7 @@ fn spawn_driver<B: Backend>(hub: &Weak<Hub<B>>, peer: Arc<PeerCore>) {
     let runtime = hub.node.runtime.clone();
     // Subscribe before the task starts, because the node ends only after its last subscriber.
     let phase = hub.node.phase.subscribe();
-    runtime.spawn(Driver::new(hub, peer, inbox, inputs).run(phase));
+    runtime.spawn(cover_on(&runtime, Driver::new(hub, peer, inbox, inputs).run(phase)));
 }
 
 /// The node's main task. Accepts connections, waits until all drivers have ended, and then ends the node.
@@ -177,11 +179,15 @@ async fn accept<B: Backend>(hub: &Arc<Hub<B>>) -> Result<(), AssociationError> {
         match next {
             Some((Some(slot), incoming)) => {
                 let hub = Arc::clone(hub);
-                tokio::spawn(async move { hub.incoming(incoming, slot).await });
+                tokio::spawn(cover(async move { hub.incoming(incoming, slot).await }));
             }
             Some((None, incoming)) => match backlog.join() {
                 Some(queued) => {
-                    tokio::spawn(Arc::clone(hub).queue(incoming, queued, handshakes.clone()));
+                    tokio::spawn(cover(Arc::clone(hub).queue(
+                        incoming,
+                        queued,
+                        handshakes.clone(),
+                    )));
                 }
                 None => incoming.defer(),
             },

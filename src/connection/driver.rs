@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinHandle};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::association::{AssociationMachine, Input, LinkId, Timing};
@@ -49,6 +49,8 @@ use crate::peer::PeerCore;
 use crate::peer::outbound::{Loss, TellLane};
 use crate::telemetry::event::Event;
 use crate::util::logging::unfiltered_span;
+use crate::util::standby::cover;
+use crate::util::standby::time::{Interval, sleep_until};
 use crate::util::tasks::Pulse;
 use crate::wire::lane::Lane;
 use carrier::CarrierWatch;
@@ -176,8 +178,7 @@ impl<B: Backend> Driver<B> {
     }
 
     async fn drive(&mut self) {
-        let mut tick = interval(TICK);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tick = Interval::new(TICK);
         let peer = Arc::clone(&self.peer);
         let mut next_rest = None;
         let deadline = loop {
@@ -278,7 +279,7 @@ impl<B: Backend> Driver<B> {
             };
             let _ = inbox.send(Box::new(DriverInput::Ended { link, reason })).await;
         };
-        tokio::spawn(watch.in_current_span());
+        tokio::spawn(cover(watch.in_current_span()));
     }
 
     fn woken(&mut self) {

@@ -3,13 +3,14 @@
 use std::mem::DropGuard;
 
 use bytes::BytesMut;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::Instant;
 
 use crate::backend::{Backend, BackendLink, DynLink, Incoming, LaneWriter, Route};
 use crate::error::AssociationError;
 use crate::node_state::NodeState;
 use crate::peer::PeerCore;
 use crate::peer::inbound::stream::ControlReader;
+use crate::util::standby::time::{timeout, timeout_at};
 use crate::util::text::escape_truncated;
 use crate::wire::address::{Address, GUESSING_SYSTEM};
 use crate::wire::control::{Control, Greeting, Instance, Resume, extensions, stream_header};

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use tokio::sync::{SetOnce, mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tracing::{Instrument, Span, debug};
 
 use super::association::LinkId;
@@ -29,6 +29,8 @@ use crate::peer::PeerCore;
 use crate::peer::limits::Limits;
 use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::outbound::Attached;
+use crate::util::standby::cover;
+use crate::util::standby::time::sleep;
 use crate::wire::control::{Control, GoodbyeReason, Greeting};
 use crate::wire::lane::Lane;
 
@@ -123,18 +125,18 @@ impl<L: BackendLink> LinkTasks<L> {
         let (goodbye, said) = oneshot::channel();
         let mut tasks = JoinSet::new();
         let lane = spans::send(&shared.span, Lane::Control);
-        let control = tokio::spawn(work(&shared, lane, move |shared| async move {
+        let control = tokio::spawn(cover(work(&shared, lane, move |shared| async move {
             write::write_control(&shared, opening, said).await
-        }));
+        })));
         let lane = spans::receive(&shared.span, Some(Lane::Control));
-        tasks.spawn(work(&shared, lane, |shared| async move {
+        tasks.spawn(cover(work(&shared, lane, |shared| async move {
             let ended = read::read_control(&shared, reader).await;
             let _ = shared.heard_out.set(());
             ended
-        }));
-        tasks.spawn(work(&shared, shared.span.clone(), |shared| async move {
+        })));
+        tasks.spawn(cover(work(&shared, shared.span.clone(), |shared| async move {
             read::accept_streams(shared).await
-        }));
+        })));
         let health = Health::new(peer.node.config.idle_timeout, matches!(id, LinkId::Dialled(_)));
         Self {
             shared,
@@ -192,9 +194,10 @@ impl<L: BackendLink> LinkTasks<L> {
     /// Starts the gossip lane's writer.
     pub(crate) fn write_gossip(&mut self, epoch: u64) {
         let span = spans::send(&self.shared.span, Lane::Gossip);
-        self.gossip = Some(tokio::spawn(work(&self.shared, span, move |shared| async move {
-            gossip::send::write(&shared, epoch).await
-        })));
+        self.gossip =
+            Some(tokio::spawn(cover(work(&self.shared, span, move |shared| async move {
+                gossip::send::write(&shared, epoch).await
+            }))));
     }
 
     /// Watches the path while the driver does not, and returns why the connection is lost.

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use rand_xoshiro::SplitMix64;
@@ -89,6 +89,8 @@ pub(crate) struct NodeState {
     pub(crate) parent: Option<Arc<NodeState>>,
     /// A shutdown waits for the tasks with a receiver, which have to queue their last gossip.
     pub(crate) last_gossip: watch::Sender<()>,
+    /// Whether a handler has finished anything since the membership has last looked.
+    has_progressed: AtomicBool,
     started: tokio::time::Instant,
     /// How many random number generators it has made.
     generators: AtomicU64,
@@ -126,6 +128,7 @@ impl NodeState {
             log_of_routes: Mutex::new(LogLimit::new(1, Duration::from_secs(60))),
             log_of_blocking: Mutex::new(LogLimit::new(1, Duration::from_secs(60))),
             last_gossip: watch::Sender::default(),
+            has_progressed: AtomicBool::new(false),
             started: tokio::time::Instant::now(),
             generators: AtomicU64::new(0),
             address,
@@ -138,6 +141,21 @@ impl NodeState {
         self.config.runtime == Runtime::Isolated
             && tokio::task::try_id().is_some()
             && Handle::try_current().is_ok_and(|own| own.id() == self.application.id())
+    }
+
+    /// Notes that a handler has finished a message or a call.
+    #[inline]
+    pub(crate) fn note_progress(&self) {
+        let has_progressed = &self.parent.as_deref().unwrap_or(self).has_progressed;
+        // Most calls only read, so the cores do not contend for it.
+        if !has_progressed.load(Ordering::Relaxed) {
+            has_progressed.store(true, Ordering::Relaxed);
+        }
+    }
+
+    #[cfg(feature = "atomr")]
+    pub(crate) fn take_progress(&self) -> bool {
+        self.has_progressed.swap(false, Ordering::Relaxed)
     }
 
     /// The node that users see: for a hidden node that is its parent.

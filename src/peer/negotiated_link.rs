@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Mutex, Notify, SetOnce, watch};
-use tokio::time::sleep;
 use tracing::Span;
 
 use super::outbound::Next;
 use super::{Peer, PeerCore};
 use crate::backend::{BackendLink, LaneWriter};
 use crate::error::AssociationError;
+use crate::util::standby::time::sleep;
 use crate::util::tasks::after_ready_tasks;
 use crate::wire::control::{Instance, Resume, stream_header};
 use crate::wire::frame::{next_frame, topic_message};

@@ -10,6 +10,7 @@ use super::ClusterTransport;
 use crate::config::{Config, Runtime};
 use crate::error::BindError;
 use crate::node_state::NodeState;
+use crate::util::standby::Standby;
 use crate::util::tasks::check_threads;
 
 /// The transport's own runtime, if it has one. It ends in the background, because tokio panics if a runtime is
@@ -50,6 +51,17 @@ pub(super) fn runtime(config: &Config) -> Result<(Handle, OwnRuntime), BindError
     Ok((runtime.handle().clone(), OwnRuntime(Some(runtime))))
 }
 
+/// Starts the standby of the current runtime, if handlers share that with the transport.
+pub(super) fn start_standby(config: &Config) -> Option<Arc<Standby>> {
+    if matches!(config.runtime, Runtime::Isolated | Runtime::Simulated) {
+        return None;
+    }
+    let warn = |error: &_| {
+        tracing::warn!(%error, "cannot spawn the standby thread, so handlers that compute will delay gossip");
+    };
+    Standby::of(&Handle::current()).inspect_err(warn).ok()
+}
+
 /// Ends the node if the runtime of this task ends first, because no handler can run any more.
 pub(super) fn end_with_runtime(node: Arc<NodeState>) -> impl Future<Output = ()> {
     let node = DropGuard::new(node, |node| node.close_now());
@@ -58,8 +70,7 @@ pub(super) fn end_with_runtime(node: Arc<NodeState>) -> impl Future<Output = ()>
     }
 }
 
-/// Reports that the runtime did not run the node's tasks for so long that peers may have given the node up. They
-/// would only see that it was silent.
+/// Reports that the runtime did not run the node's tasks for long. Peers would only see that calls and tells get no response.
 pub(super) async fn watch_runtime(node: Arc<NodeState>) {
     let step = node.config.idle_timeout / 4;
     loop {
@@ -73,7 +84,7 @@ pub(super) async fn watch_runtime(node: Arc<NodeState>) {
         if late > node.config.idle_timeout / 2 {
             tracing::warn!(
                 ?late,
-                "runtime stalled, so peers may consider this node dead: its threads were blocked, or the process was paused"
+                "runtime stalled, so calls and tells had to wait: its threads were blocked, or the process was paused"
             );
         }
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 
 use super::renewal::warn_of_own;
-use super::runtime::{OwnRuntime, end_with_runtime, runtime, watch_runtime};
+use super::runtime::{OwnRuntime, end_with_runtime, runtime, start_standby, watch_runtime};
 use super::{ClusterTransport, IN_PROCESS_PORT, Inner};
 use crate::backend::in_process::{InProcessBackend, InProcessNetwork};
 use crate::backend::quic::QuicBackend;
@@ -47,7 +47,11 @@ impl ClusterTransport {
     /// that address, or there is no tokio runtime.
     #[doc(alias = "listen")]
     pub fn bind(config: Config, identity: &Identity) -> Result<Self, BindError> {
-        Self::over_quic(config, identity, QuicBackend::bind)
+        Self::over_quic(config, identity, |config, identity| {
+            // From here on the socket's task keeps it alive.
+            let _standby = start_standby(config);
+            QuicBackend::bind(config, identity)
+        })
     }
 
     /// Like [`bind`](Self::bind), but over a socket of your own: a simulated network, or a socket that counts

@@ -1,6 +1,7 @@
 //! Helpers that know nothing of the transport.
 //!
 //! * `tasks` has threads, panics, deadlines and cooperative yielding.
+//! * `standby` runs vital tasks on a thread while their runtime is late.
 //! * `preemption` measures the time that a thread has lost to others.
 //! * `sync` has locks that ignore poisoning.
 //! * `lists` prunes lists of weak references.
@@ -14,6 +15,7 @@ pub(crate) mod hash;
 pub(crate) mod lists;
 pub(crate) mod logging;
 pub(crate) mod preemption;
+pub(crate) mod standby;
 pub(crate) mod sync;
 pub(crate) mod tasks;
 pub(crate) mod text;

@@ -74,14 +74,6 @@ pub(crate) async fn after_ready_tasks() {
     .await;
 }
 
-/// Waits until `moment`, or for ever if there is none.
-pub(crate) async fn wait_until(moment: Option<Instant>) {
-    match moment {
-        Some(moment) => sleep_until(moment).await,
-        None => std::future::pending().await,
-    }
-}
-
 /// How long a loop over messages may keep its thread. tokio interrupts no task, and gossip may wait for two turns on each node.
 pub(crate) const TURN: Duration = Duration::from_micros(250);
 

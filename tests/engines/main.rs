@@ -4,6 +4,7 @@
 mod actors;
 mod atomr;
 mod backlog;
+mod busy;
 mod chitchat;
 mod clocks;
 mod cluster;

@@ -74,7 +74,7 @@ async fn a_runtime_that_stood_still() {
     let node = ClusterTransport::bind(config.build().unwrap(), &identity).unwrap();
     sleep(Duration::from_millis(10)).await;
     std::thread::sleep(Duration::from_millis(500));
-    said(&log, "runtime stalled, so peers may consider this node dead").await;
+    said(&log, "runtime stalled, so calls and tells had to wait").await;
     node.shutdown(Duration::from_secs(1)).await;
 }
 

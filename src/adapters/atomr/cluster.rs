@@ -2,6 +2,7 @@
 //!
 //! * `protocol` is the state machine. It gets the time from `clock` and the state of the seeds from `census`.
 //! * Its messages travel in an `envelope`, and count only after `admission`.
+//! * `progress` notices that the application has stopped.
 //! * `listing` turns its listings into atomr's snapshot and events, and `task` connects all that to the node.
 
 use std::fmt;
@@ -23,6 +24,7 @@ use crate::peer::Peer;
 use crate::transport::ClusterTransport;
 use crate::transport::seeds::Seeds;
 use crate::util::hash::hash;
+use crate::util::standby::cover_on;
 use crate::wire::address::{Address, AddressError};
 
 mod admission;
@@ -30,12 +32,14 @@ mod census;
 mod clock;
 mod envelope;
 mod listing;
+mod progress;
 mod protocol;
 mod task;
 
 use admission::{Admission, Check};
 use clock::Clock;
 use listing::Listing;
+use progress::ProgressCheck;
 use protocol::{KeepMajorityOrOldest, LEASE_RANGE, Lease, Membership, ProcessId, Record, Voters};
 use task::{Command, Driver, Tenure};
 
@@ -346,8 +350,9 @@ impl ClusterBuilder {
             listing: Listing::default(),
             updates,
             tenure: Arc::clone(&tenure),
+            progress: ProgressCheck::default(),
         };
-        node.node().runtime.spawn(driver.run(seeds, gossip, commanded));
+        node.runtime().spawn(cover_on(node.runtime(), driver.run(seeds, gossip, commanded)));
         node.node().application.spawn(task::publish(updated, listings, bus.clone()));
         Ok(Cluster { node, actors, bus, commands, listing, tenure })
     }
@@ -382,8 +387,10 @@ pub enum Removal {
     #[error("this node has left the cluster")]
     Left,
     /// Too few members have responded within its [lease](ClusterBuilder::lease). It was on the losing side of a partition, its
-    /// process was paused, or too many others have crashed.
-    #[error("this node's lease has expired, because too few members responded")]
+    /// process was paused, or too many others have crashed. Or its application has made no progress for a whole lease.
+    #[error(
+        "this node's lease has expired, because too few members responded or its runtime was blocked"
+    )]
     LeaseExpired,
     /// Another member has downed or quarantined it, for example on an operator's word.
     #[error("another member has downed this node")]

@@ -11,7 +11,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use serde_bytes::ByteBuf;
 use tokio::sync::{broadcast, mpsc, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::outlet::{Due, Outlet};
 use super::packet::Packet;
@@ -19,7 +19,8 @@ use super::{Change, Command, INBOX, NodeId, View};
 use crate::messaging::sink::Gossip;
 use crate::transport::ClusterTransport;
 use crate::transport::seeds::Seeds;
-use crate::util::tasks::wait_until;
+use crate::util::standby::time::sleep;
+use crate::util::standby::time::wait_until;
 use crate::util::text::escape;
 use crate::wire::address::Address;
 use join::List;

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::select_ok;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use quinn::{ClientConfig, Endpoint};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::Instant;
 
 use super::close::connection_error;
 use super::common::Common;
@@ -26,6 +26,7 @@ use crate::config::Tcp;
 use crate::error::AssociationError;
 use crate::identity::{Naming, ShownBy, bare_host};
 use crate::telemetry::event::Carrier;
+use crate::util::standby::time::{sleep, sleep_until, timeout, timeout_at};
 use crate::util::tasks::BoxFuture;
 use crate::wire::address::{ANY_HOST, Address};
 
@@ -335,23 +336,23 @@ where
     if let [only] = addresses[..] {
         return connect(only).await;
     }
-    let (mut waiting, mut attempts) = (VecDeque::from(addresses), JoinSet::new());
+    let (mut waiting, mut attempts) = (VecDeque::from(addresses), FuturesUnordered::new());
     let mut failure = AssociationError::Connection("no connection attempt completed".into());
     // When the latest attempt began, or the first error came that somebody has to fix.
     let mut since = Instant::now();
     loop {
         if let Some(to) = waiting.pop_front() {
-            attempts.spawn(connect(to));
+            attempts.push(connect(to));
             since = Instant::now();
         }
         let refused = failure.is_misconfiguration();
         tokio::select! {
             biased;
-            ended = attempts.join_next() => match ended {
-                Some(Ok(Ok(link))) => return Ok(link),
-                Some(Ok(Err(error))) if !refused => (failure, since) = (error, Instant::now()),
-                // Either an error that somebody has to fix is already known, or the runtime has ended the attempt.
-                Some(_) => {}
+            ended = attempts.next() => match ended {
+                Some(Ok(link)) => return Ok(link),
+                Some(Err(error)) if !refused => (failure, since) = (error, Instant::now()),
+                // An error that somebody has to fix is already known.
+                Some(Err(_)) => {}
                 None => return Err(failure),
             },
             () = sleep(NEXT_ADDRESS_AFTER), if !waiting.is_empty() => {}

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quinn::{Connection, ConnectionError};
-use tokio::time::timeout;
 
 use super::close::Closing;
 use super::flow::{Receiver, Sender};
@@ -15,6 +14,7 @@ use super::timestamps::PROBE;
 use crate::backend::{BidiError, LaneReader, LaneWriter, SendHalf};
 use crate::error::AssociationError;
 use crate::node_state::memory::SMALL_MESSAGE;
+use crate::util::standby::time::timeout;
 
 /// How long a peer that stops or resets a lane may take to close the connection as well. The peer may first say goodbye
 /// over a path that loses packets.

@@ -8,7 +8,6 @@ use std::time::{Instant, SystemTime};
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use rustls::pki_types::CertificateDer;
-use tokio::time::timeout;
 
 use super::bidi::QuicMonitor;
 use super::closed_port;
@@ -32,6 +31,7 @@ use crate::identity::{
 use crate::node_state::memory::PeerMemory;
 use crate::telemetry::event::Carrier;
 use crate::telemetry::stats::{ConnectionInfo, LinkStats};
+use crate::util::standby::time::timeout;
 use crate::wire::address::Address;
 use crate::wire::control::Greeting;
 use crate::wire::lane::{Lane, MAX_TELL_LANES};

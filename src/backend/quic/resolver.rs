@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType, getaddrinfo};
 use tokio::sync::{Semaphore, SetOnce};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use crate::config::seeded::Hosts;
 use crate::error::{AssociationError, NO_SUCH_NAME};
+use crate::util::standby::cover;
+use crate::util::standby::time::timeout;
 use crate::util::sync::Mutex;
 use crate::util::tasks::on_thread;
 use crate::wire::address::Address;
@@ -115,7 +117,7 @@ impl Resolver {
     ) -> Arc<LookUp> {
         let (turns, one) = (Arc::clone(&self.turns), Arc::new(LookUp::new()));
         let ended = Arc::clone(&one);
-        tokio::spawn(async move {
+        tokio::spawn(cover(async move {
             let found = async {
                 // The semaphore is never closed.
                 let turn = turns.acquire_owned().await.map_err(io::Error::other)?;
@@ -127,7 +129,7 @@ impl Resolver {
             };
             let found = found.await.map_err(|error| error.to_string());
             let _ = ended.set((Instant::now(), found));
-        });
+        }));
         one
     }
 }

@@ -18,6 +18,8 @@ use tokio::time::{Sleep, sleep_until};
 use super::arrivals::{self, Arrivals};
 use super::path::{Egress, Port};
 use super::socket::{Batch, Closable, Outlet, Split};
+use crate::util::standby::cover;
+use crate::util::standby::time::poll_sleep;
 
 /// quinn's runtime for one endpoint: tokio's, with another order.
 ///
@@ -41,14 +43,14 @@ impl Tasks {
 
 impl Runtime for Tasks {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
-        TokioRuntime.new_timer(at)
+        Box::pin(Timer(Box::pin(sleep_until(at.into()))))
     }
 
     fn spawn(&self, task: Task) {
         if self.has_first.swap(true, Ordering::Relaxed) {
             let (listening, (timer, arrivals, outlet, turn)) =
                 (self.listening.clone(), Default::default());
-            tokio::spawn(ConnectionTask {
+            tokio::spawn(cover(ConnectionTask {
                 task,
                 waited: false,
                 timer,
@@ -56,9 +58,9 @@ impl Runtime for Tasks {
                 outlet,
                 listening,
                 turn,
-            });
+            }));
         } else {
-            tokio::spawn(arrivals::deliver(EndpointTask { task, behind_since: None }));
+            tokio::spawn(cover(arrivals::deliver(EndpointTask { task, behind_since: None })));
         }
     }
 
@@ -68,6 +70,20 @@ impl Runtime for Tasks {
 
     fn now(&self) -> Instant {
         TokioRuntime.now()
+    }
+}
+
+/// Also fires while the runtime is late.
+#[derive(Debug)]
+struct Timer(Pin<Box<Sleep>>);
+
+impl AsyncTimer for Timer {
+    fn reset(mut self: Pin<&mut Self>, at: Instant) {
+        Sleep::reset(self.0.as_mut(), at.into());
+    }
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        poll_sleep(self.0.as_mut(), cx)
     }
 }
 
@@ -280,7 +296,7 @@ impl ConnectionTask {
     fn wake_at(&mut self, at: tokio::time::Instant, cx: &mut Context<'_>) {
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(at)));
         timer.as_mut().reset(at);
-        if Future::poll(timer.as_mut(), cx).is_ready() {
+        if poll_sleep(timer.as_mut(), cx).is_ready() {
             cx.waker().wake_by_ref();
         }
     }

@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use tokio::task::{AbortHandle, coop};
 
 use crate::backend::congestion::{Census, Counted, Mark, Measured, Report};
+use crate::util::standby::cover;
 use crate::util::sync::Mutex;
 
 /// How many timestamps may wait for their answers: those of five seconds. The oldest are forgotten.
@@ -153,7 +154,7 @@ impl Exchange {
         timestamps: Arc<Timestamps>,
         shared: Arc<PerEndpoint>,
     ) -> Arc<Self> {
-        Arc::new(Self(tokio::spawn(exchange(connection, timestamps, shared)).abort_handle()))
+        Arc::new(Self(tokio::spawn(cover(exchange(connection, timestamps, shared))).abort_handle()))
     }
 }
 

@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use crate::backend::{Backend, BackendLink, Flow, LocalPort, Route};
 use crate::connection::hello::{self, close_on_drop};
 use crate::connection::hub::Hub;
 use crate::error::AssociationError;
 use crate::node_state::NodeState;
+use crate::util::standby::time::timeout;
 use crate::util::tasks::{BoxFuture, after, has_passed, until};
 use crate::wire::address::{Address, Incarnation};
 use crate::wire::control::Control;

@@ -20,6 +20,7 @@ use crate::error::AssociationError;
 use crate::peer::caller_link::CallerLink;
 use crate::peer::outbound::TellLane;
 use crate::telemetry::event::Event;
+use crate::util::standby::cover;
 use crate::wire::address::Incarnation;
 use crate::wire::control::Instance;
 use crate::wire::lane::Lane;
@@ -79,7 +80,8 @@ impl<B: Backend> Driver<B> {
             let _ = inbox.send(Box::new(input)).await;
         };
         let span = tracing::debug_span!("dial", attempt);
-        self.dials.insert(link, tokio::spawn(dial.instrument(span.or_current())).abort_handle());
+        let dial = tokio::spawn(cover(dial.instrument(span.or_current())));
+        self.dials.insert(link, dial.abort_handle());
     }
 
     pub(super) fn activate(&mut self, link: LinkId, instance: Instance) {

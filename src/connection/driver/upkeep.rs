@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::{Instant, interval, timeout_at};
+use tokio::time::Instant;
 use tracing::debug;
 
 use super::stuck::{Change, Position};
@@ -19,6 +19,7 @@ use crate::peer::resumption::DriverHistory;
 use crate::peer::status::Eviction;
 use crate::telemetry::event::Event;
 use crate::telemetry::stats::{Lost, PeerState};
+use crate::util::standby::time::{Interval, timeout_at};
 use crate::wire::lane::Lane;
 
 /// A peer still counts as unreachable for so long after the last try, because applications pause between calls.
@@ -342,7 +343,7 @@ impl<B: Backend> Drop for Driver<B> {
 
 /// Waits until no handler is busy with received tells. Has their progress acknowledged meanwhile.
 async fn settled(peer: &PeerCore) {
-    let mut tick = interval(TICK);
+    let mut tick = Interval::new(TICK);
     loop {
         tokio::select! {
             biased;

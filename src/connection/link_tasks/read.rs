@@ -14,13 +14,13 @@ use tracing::{Instrument, Span};
 
 use super::{Shared, bidi, spans, work};
 use crate::backend::BackendLink;
-use crate::config::Runtime;
 use crate::error::AssociationError;
 use crate::messaging::gossip;
 use crate::messaging::tell::{self, acks};
 use crate::peer::inbound::stream::{ControlReader, Intake};
 use crate::peer::limits::bidi_streams;
 use crate::peer::negotiated_link::Starts;
+use crate::util::standby::cover;
 use crate::util::sync::Mutex;
 use crate::wire::context::Values;
 use crate::wire::control::{Control, GoodbyeReason};
@@ -109,9 +109,9 @@ pub(super) async fn accept_streams<L: BackendLink>(
                 lanes += 1_usize;
                 let (reader, open) = (reader?, Arc::clone(&open));
                 let span = spans::receive(&shared.span, None);
-                tasks.spawn(work(&shared, span, |shared| async move {
+                tasks.spawn(cover(work(&shared, span, |shared| async move {
                     read_lane(&shared, Intake::new(reader), &open).await
-                }));
+                })));
             }
             stream = shared.link.accept_bidi() => {
                 // Streams arrive many at a time, and this `select!` costs too much to run for each.
@@ -171,9 +171,7 @@ async fn read_lane<L: BackendLink>(
             let read = move |shared: Arc<Shared<L>>| async move {
                 tell::read::read(&shared, &shared.handlers.tells, intake, lane, first).await
             };
-            if shared.peer.node.config.runtime != Runtime::Isolated {
-                return read(Arc::clone(shared)).await;
-            }
+            // Handlers may compute, so they run neither on the standby thread nor on an isolated runtime.
             let mut reader = JoinSet::new();
             reader.spawn_on(work(shared, Span::current(), read), &shared.peer.node.application);
             reader.join_next().await;

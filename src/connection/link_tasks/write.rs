@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::sync::oneshot;
-use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::{ControlStart, SIGN_OF_LIFE, Shared};
 use crate::backend::{BackendLink, LaneWriter};
 use crate::connection::hello;
 use crate::error::AssociationError;
 use crate::messaging::tell::acks::Said;
+use crate::util::standby::time::{Interval, sleep};
 use crate::wire::control::{Control, GoodbyeReason};
 
 /// How long a tell's acknowledgement waits for more, so that one message carries them together.
@@ -32,8 +32,7 @@ pub(super) async fn write_control<L: BackendLink>(
     let mut said = Said::default();
     // The versions of this node's context and of the peer's that were last named.
     let (mut announced, mut confirmed) = (0, 0);
-    let mut tick = interval(SIGN_OF_LIFE);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut tick = Interval::new(SIGN_OF_LIFE);
     // Whether anything was written since the last tick.
     let mut wrote = true;
     // Tells that came over an earlier connection may not have been acknowledged yet.

@@ -328,6 +328,7 @@ impl HandOver {
     /// Lets other tasks run if the handler has had its turn. Not within an interceptor, which would take that for the handler's time.
     pub(super) async fn pause(&mut self) {
         if !matches!(self.scope, Scope::One(_)) && self.has_had_its_turn() {
+            self.from.0.node.note_progress();
             self.compact();
             yield_now().await;
             self.begun = Instant::now();
@@ -344,5 +345,6 @@ impl Drop for HandOver {
             self.from.0.report(fault);
         }
         self.from.0.inbound.note_delivered(self.taken.run.len);
+        self.from.0.node.note_progress();
     }
 }

@@ -20,7 +20,8 @@ use crate::peer::PeerCore;
 use crate::peer::status::Choice;
 use crate::typed::status::Status;
 use crate::typed::{MethodError, Repeat};
-use crate::util::tasks::{after, has_passed, wait_until};
+use crate::util::standby::time::wait_until;
+use crate::util::tasks::{after, has_passed};
 use crate::wire::address::Address;
 
 /// A call tries so many members between two pauses, so a wrong name does not reach each member of a large group.

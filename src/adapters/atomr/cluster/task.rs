@@ -8,12 +8,12 @@ use std::sync::atomic::AtomicBool;
 
 use atomr_cluster::{ClusterEvent, ClusterEventBus, GossipPdu};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{MissedTickBehavior, interval};
 
 use super::admission::Admission;
 use super::census::CensusTaker;
 use super::clock::Clock;
 use super::listing::Listing;
+use super::progress::ProgressCheck;
 use super::protocol::{Census, Membership, Message, Obstacle, ProcessId, Record, Stage, Time};
 use super::{Removal, envelope};
 use crate::adapters::atomr::{notices, send_pdu};
@@ -23,6 +23,7 @@ use crate::telemetry::event::Event;
 use crate::telemetry::stats::PeerState;
 use crate::transport::ClusterTransport;
 use crate::transport::seeds::Seeds;
+use crate::util::standby::time::Interval;
 use crate::util::sync::Mutex;
 use crate::wire::address::Address;
 
@@ -56,6 +57,7 @@ pub(super) struct Driver {
     pub(super) listing: Listing,
     pub(super) updates: mpsc::UnboundedSender<Update>,
     pub(super) tenure: Arc<Tenure>,
+    pub(super) progress: ProgressCheck,
 }
 
 impl Driver {
@@ -72,10 +74,9 @@ impl Driver {
         async move {
             let (_last_gossip, mut shutting_down) = (last_gossip, pin!(shutting_down));
             let mut census = CensusTaker::default();
-            let mut ticks = interval(self.membership.own.lease.heartbeat_interval());
-            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            let mut ticks = Interval::new(self.membership.own.lease.heartbeat_interval());
             while !self.membership.has_ended() {
-                let Self { membership, admission, transport, tenure, .. } = &mut self;
+                let Self { membership, admission, transport, tenure, progress, .. } = &mut self;
                 let now = || tenure.clock.now();
                 // The tick comes before the gossip, so that a process that resumes checks its lease first.
                 tokio::select! {
@@ -87,6 +88,9 @@ impl Driver {
                             _ => Census::default(),
                         };
                         admission.tick(transport);
+                        if progress.has_stopped(transport.node(), membership.own.lease) {
+                            membership.on_application_stopped(now());
+                        }
                         membership.tick(now(), &census);
                         membership.has_news = true;
                     }

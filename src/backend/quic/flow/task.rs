@@ -22,6 +22,8 @@ use crate::backend::quic::close::Closing;
 use crate::config::Config;
 use crate::error::AssociationError;
 use crate::node_state::decisions::log_decision;
+use crate::util::standby::cover;
+use crate::util::standby::time::poll_sleep;
 use crate::util::sync::Mutex;
 use crate::wire::flow::{INITIAL_WINDOW, LEN, Message};
 
@@ -75,7 +77,7 @@ impl FlowTask {
             start: Instant::now(),
         };
         task.open();
-        let task = tokio::spawn(poll_fn(move |cx| task.poll(cx))).abort_handle();
+        let task = tokio::spawn(cover(poll_fn(move |cx| task.poll(cx)))).abort_handle();
         Arc::new(Self { flow, task })
     }
 }
@@ -136,7 +138,7 @@ impl Task {
                 }
                 Job::Listen(stream) => {
                     let (flow, connection) = (Arc::clone(&self.flow), self.connection.clone());
-                    self.children.spawn(listen(flow, connection, stream));
+                    self.children.spawn(cover(listen(flow, connection, stream)));
                 }
                 Job::Spawn(task) => self.spawn(task),
                 Job::Watch(watcher) => self.spawn(watcher.run(self.connection.clone(), self.start)),
@@ -204,7 +206,7 @@ impl Task {
     }
 
     fn poll_shrink(&mut self, cx: &mut Context<'_>) {
-        while self.shrink.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
+        while self.shrink.as_mut().is_some_and(|timer| poll_sleep(timer.as_mut(), cx).is_ready()) {
             self.shrink = None;
             if self.connection.close_reason().is_some() {
                 return self.grants.cancel_credit();
@@ -243,7 +245,7 @@ impl Task {
     }
 
     fn poll_timer(&mut self, cx: &mut Context<'_>) {
-        while self.timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
+        while self.timer.as_mut().is_some_and(|timer| poll_sleep(timer.as_mut(), cx).is_ready()) {
             let stats = self.connection.stats();
             let sent = stats.udp_tx.bytes - std::mem::replace(&mut self.sent, stats.udp_tx.bytes);
             let mut changed = Vec::new();

@@ -39,6 +39,8 @@ use unanswered::{SILENCE, Unanswered};
 
 use super::Rejections;
 use super::poller::Poller;
+use crate::util::standby::should_read_socket;
+use crate::util::standby::time::sleep;
 use crate::util::sync::{Mutex, RwLock};
 use crate::util::tasks::BoxFuture;
 
@@ -159,6 +161,14 @@ impl Socket {
         filled
     }
 
+    fn received(&self, metas: &[RecvMeta]) -> Poll<io::Result<usize>> {
+        let (now, mut unanswered) = (Instant::now(), self.unanswered.lock());
+        for from_one in metas.chunk_by(|a, b| a.addr == b.addr) {
+            unanswered.heard(from_one[0].addr.ip(), now);
+        }
+        Poll::Ready(Ok(metas.len()))
+    }
+
     async fn writable(self: Arc<Self>) -> io::Result<()> {
         let replaced = self.replaced.notified();
         let socket = Arc::clone(self.group.read().sender());
@@ -168,7 +178,7 @@ impl Socket {
             },
             () = replaced => {}
             // By then a host may count as silent, or a replacement that failed may work.
-            () = tokio::time::sleep(SILENCE) => {}
+            () = sleep(SILENCE) => {}
         }
         self.full.store(false, Ordering::Relaxed);
         Ok(())
@@ -207,14 +217,14 @@ impl AsyncUdpSocket for Socket {
                     // A short read has emptied the socket. Saying so saves the system call that would find it out.
                     if count < buffers.len() { Err(ErrorKind::WouldBlock.into()) } else { Ok(()) }
                 });
-                if count == 0 {
-                    continue;
+                if count > 0 {
+                    return self.received(&metas[..count]);
                 }
-                let (now, mut unanswered) = (Instant::now(), self.unanswered.lock());
-                for from_one in metas[..count].chunk_by(|a, b| a.addr == b.addr) {
-                    unanswered.heard(from_one[0].addr.ip(), now);
-                }
-                return Poll::Ready(Ok(count));
+            }
+            if should_read_socket()
+                && let Ok(count @ 1..) = self.udp.recv(socket.into(), buffers, metas)
+            {
+                return self.received(&metas[..count]);
             }
         }
         self.receiver.lock().clone_from(cx.waker());

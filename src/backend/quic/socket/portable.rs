@@ -12,6 +12,7 @@ use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
 use super::poller::Poller;
+use crate::util::standby::should_read_socket;
 
 #[derive(Debug)]
 pub(super) struct Socket {
@@ -44,6 +45,11 @@ impl AsyncUdpSocket for Socket {
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
+        if should_read_socket()
+            && let Ok(count) = self.udp.recv((&self.io).into(), buffers, metas)
+        {
+            return Poll::Ready(Ok(count));
+        }
         loop {
             ready!(self.io.poll_recv_ready(cx))?;
             // An error concerns one packet. Passed on, it would end the endpoint.

@@ -4,7 +4,7 @@
 
 mod listener;
 
-use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
+use std::io::{self, ErrorKind, IoSlice, IoSliceMut, Read};
 use std::net::{Shutdown, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use tokio::sync::{Notify, SetOnce, watch};
 
 use crate::backend::quic::tasks;
 use crate::error::AssociationError;
+use crate::util::standby::should_read_socket;
 use crate::util::sync::Mutex;
 use crate::wire::tcp::{MAX_DATAGRAM, PREFACE, PREFIX, next_datagram};
 
@@ -191,6 +192,13 @@ impl Socket {
             }
             if count > 0 {
                 return Poll::Ready(Ok(count));
+            }
+            if should_read_socket() {
+                let mut bytes = [0; 4096];
+                if let Ok(len @ 1..) = (&*SockRef::from(stream)).read(&mut bytes) {
+                    received.extend_from_slice(&bytes[..len]);
+                    continue;
+                }
             }
             ready!(stream.poll_read_ready(cx))?;
             received.reserve(BATCH * usize::from(MAX_DATAGRAM));

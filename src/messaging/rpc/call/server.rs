@@ -358,6 +358,7 @@ impl Admitted {
             let handled = pausable(handled, || throttle.backstop());
             nesting::serve(tier, handled).instrument(span).await
         };
+        peer.node.note_progress();
         let succeeded = response.as_ref().is_ok_and(|response| !response.is_error());
         clearance.running.iter().chain(&request.slot).for_each(|permit| permit.finish(succeeded));
         request.slot = None;

@@ -2,6 +2,7 @@
 
 use super::heartbeats::{End, Phase};
 use super::message::{Body, Farewell};
+use super::quorum::Verdict;
 use super::view::ProcessId;
 use super::{Membership, Sender, Stage, Time};
 use crate::adapters::atomr::cluster::Removal;
@@ -58,6 +59,17 @@ impl Membership {
         }
         let is_confirmed = matches!(self.stage, Stage::Outside | Stage::Removed { .. });
         self.enter(Stage::Ended { removal, is_confirmed });
+    }
+
+    /// The application has made no progress for a whole lease. That ends a member whose singletons another one could take over,
+    /// unless its fate is left to an operator.
+    pub(crate) fn on_application_stopped(&mut self, now: Time) {
+        if self.stage == Stage::Member
+            && self.seats().len() > 1
+            && self.voters.weigh(|voter| voter != self.own.id) != Verdict::Undecided
+        {
+            self.end(now, Removal::LeaseExpired);
+        }
     }
 
     /// The present view lacks this process.

@@ -1,0 +1,201 @@
+//! A thread that runs the transport's vital tasks while their runtime is late.
+//!
+//! tokio interrupts no task, and an actor handles up to 128 messages in one poll. While handlers compute on all worker threads,
+//! nothing reads the sockets or fires the timers, and peers would take the node for dead. Running the transport on a thread of its own
+//! cures that, but each message then crosses threads twice.
+//!
+//! So the tasks that keep a connection and its gossip alive are [covered](cover): both their runtime and the standby thread may poll
+//! them. A task on the runtime beats regularly. When a beat is overdue, the thread becomes *active* for a while, and polls each
+//! covered task that is due. Otherwise it does nothing.
+//!
+//! tokio's drivers are late too, so a covered task has to use the timers of [`time`], and to read its socket whenever
+//! [`should_read_socket`] says so.
+
+mod task;
+#[cfg(test)]
+mod tests;
+pub(crate) mod time;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak, mpsc};
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::task::AbortHandle;
+use tokio::time::Instant;
+use tracing::dispatcher::{self, WeakDispatch};
+use tracing::subscriber::NoSubscriber;
+
+use super::lists::push_pruning;
+use super::sync::Mutex;
+use super::tasks::start_thread;
+use task::{Covered, Task};
+
+const BEAT_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A beat is overdue after so much more time.
+const TOLERANCE: Duration = Duration::from_millis(25);
+
+/// How long the thread stays active after an overdue beat, because a runtime that was late is likely to be late again.
+const ACTIVE_FOR: Duration = Duration::from_secs(1);
+
+/// How often the active thread looks for packets and for tasks that are due. That is the resolution of tokio's timers.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Each runtime has at most one, which all its nodes share.
+static STANDBYS: Mutex<Vec<Weak<Standby>>> = Mutex::new(Vec::new());
+
+/// The covered tasks keep it alive.
+pub(crate) struct Standby {
+    runtime: Handle,
+    is_active: AtomicBool,
+    tasks: Mutex<Vec<Weak<Task>>>,
+    /// When each task has to be polled, while the thread is active. The second part of a key is the task's address.
+    due: Mutex<BTreeMap<(Instant, usize), Weak<Task>>>,
+    beating: AbortHandle,
+    /// Dropping it ends the thread.
+    _running: mpsc::Sender<()>,
+}
+
+/// The last sign of the runtime.
+struct Beat {
+    /// By the system's clock, because a test may pause the runtime's.
+    at: std::time::Instant,
+    /// It may be set for the runtime's threads only.
+    subscriber: Option<WeakDispatch>,
+}
+
+/// Lets the standby of `runtime` poll `task` too, if there is one. Spawn the result on that runtime.
+pub(crate) fn cover_on<F: Future<Output = ()> + Send + 'static>(
+    runtime: &Handle,
+    task: F,
+) -> Covered {
+    let standby = find(&STANDBYS.lock(), runtime);
+    Covered::new(Box::pin(task), standby)
+}
+
+/// Like [`cover_on`], for the current runtime.
+pub(crate) fn cover<F: Future<Output = ()> + Send + 'static>(task: F) -> Covered {
+    cover_on(&Handle::current(), task)
+}
+
+/// For a covered task that tokio knows no packet for: whether it has to read its socket all the same. It is then polled again soon.
+pub(crate) fn should_read_socket() -> bool {
+    let is_late = task::is_late();
+    if is_late {
+        task::poll_again_by(Instant::now() + POLL_INTERVAL);
+    }
+    is_late
+}
+
+fn find(standbys: &[Weak<Standby>], runtime: &Handle) -> Option<Arc<Standby>> {
+    standbys.iter().filter_map(Weak::upgrade).find(|standby| standby.runtime.id() == runtime.id())
+}
+
+impl Standby {
+    /// Starts the standby of `runtime`, unless it has one.
+    pub(crate) fn of(runtime: &Handle) -> io::Result<Arc<Self>> {
+        let mut standbys = STANDBYS.lock();
+        if let Some(standby) = find(&standbys, runtime) {
+            return Ok(standby);
+        }
+        let last_beat = Arc::new(Mutex::new(Beat::now()));
+        let (running, ended) = mpsc::channel();
+        let standby = Arc::new(Self {
+            runtime: runtime.clone(),
+            is_active: AtomicBool::new(false),
+            tasks: Mutex::default(),
+            due: Mutex::default(),
+            beating: runtime.spawn(beat(Arc::clone(&last_beat))).abort_handle(),
+            _running: running,
+        });
+        let weak = Arc::downgrade(&standby);
+        start_thread("cluster-quic-standby", move || stand_by(&weak, &last_beat, &ended))?;
+        push_pruning(&mut standbys, Arc::downgrade(&standby), |other| other.strong_count() > 0);
+        Ok(standby)
+    }
+
+    fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::SeqCst)
+    }
+
+    fn set_active(&self, is_active: bool) {
+        if self.is_active.swap(is_active, Ordering::SeqCst) == is_active {
+            return;
+        }
+        let tasks = Vec::from_iter(self.tasks.lock().iter().filter_map(Weak::upgrade));
+        // Only a poll shows which timers and sockets a task waits for.
+        let due = is_active.then(Instant::now);
+        tasks.iter().for_each(|task| task.set_due(due));
+    }
+
+    /// Also polls the tasks that these wake, but stops after a while, so that the thread looks at the beat again.
+    fn poll_due_tasks(&self) {
+        let end = std::time::Instant::now() + BEAT_INTERVAL;
+        let mut locked = Vec::new();
+        while std::time::Instant::now() < end
+            && let Some(task) = self.next_due()
+        {
+            if !task.poll_on_standby() {
+                locked.push(task);
+            }
+        }
+        locked.iter().for_each(|task| task.advance_due(Instant::now()));
+    }
+
+    fn next_due(&self) -> Option<Arc<Task>> {
+        let (mut due, now) = (self.due.lock(), Instant::now());
+        due.extract_if(..=(now, usize::MAX), |_, _| true).find_map(|(_, task)| task.upgrade())
+    }
+}
+
+impl Drop for Standby {
+    fn drop(&mut self) {
+        self.beating.abort();
+    }
+}
+
+impl Beat {
+    fn now() -> Self {
+        // Setting none would stop `tracing` from passing its events to `log`.
+        let subscriber =
+            dispatcher::get_default(|it| (!it.is::<NoSubscriber>()).then(|| it.downgrade()));
+        Self { at: std::time::Instant::now(), subscriber }
+    }
+}
+
+async fn beat(last: Arc<Mutex<Beat>>) {
+    loop {
+        tokio::time::sleep(BEAT_INTERVAL).await;
+        *last.lock() = Beat::now();
+    }
+}
+
+/// The thread.
+fn stand_by(standby: &Weak<Standby>, last_beat: &Mutex<Beat>, ended: &mpsc::Receiver<()>) {
+    let mut active_until = None;
+    let mut pause = BEAT_INTERVAL;
+    while ended.recv_timeout(pause) == Err(mpsc::RecvTimeoutError::Timeout) {
+        let Some(standby) = standby.upgrade().filter(|it| !it.beating.is_finished()) else {
+            return;
+        };
+        let beat = last_beat.lock();
+        let overdue_at = beat.at + BEAT_INTERVAL + TOLERANCE;
+        let subscriber = beat.subscriber.as_ref().and_then(WeakDispatch::upgrade);
+        drop(beat);
+        let now = std::time::Instant::now();
+        if now >= overdue_at {
+            active_until = Some(now + ACTIVE_FOR);
+        }
+        let is_active = active_until.is_some_and(|until| now < until);
+        let _runtime = standby.runtime.enter();
+        standby.set_active(is_active);
+        if is_active {
+            let _subscriber = subscriber.as_ref().map(dispatcher::set_default);
+            standby.poll_due_tasks();
+        }
+        pause = if is_active { POLL_INTERVAL } else { overdue_at - now };
+    }
+}
