@@ -41,7 +41,9 @@ mod notices;
 mod tests;
 pub mod upgrade;
 
-pub use actors::{ActorHandle, Ask, RemoteActors, ReplyTo, SelectionError, remote_sender};
+pub use actors::{
+    ActorHandle, Ask, RemoteActors, ReplyTo, SelectionError, Watchable, remote_sender,
+};
 pub use cluster::{Cluster, ClusterBuilder, LeaveError, NotJoined, Removal, StartError};
 
 impl From<&Address> for AtomrAddress {

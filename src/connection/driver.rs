@@ -47,7 +47,7 @@ use crate::error::AssociationError;
 use crate::node_state::{NodeState, Phase};
 use crate::peer::PeerCore;
 use crate::peer::outbound::{Loss, TellLane};
-use crate::telemetry::event::Event;
+use crate::telemetry::event::{Event, LostReason};
 use crate::util::logging::unfiltered_span;
 use crate::util::standby::cover;
 use crate::util::standby::time::{Interval, sleep_until};
@@ -327,10 +327,20 @@ impl<B: Backend> Driver<B> {
         self.report_lost(self.peer.lanes.lose(tells));
     }
 
+    /// Like [`drop_tells`](Self::drop_tells), and also drops all messages that the outboxes hold.
+    fn drop_all(&mut self, tells: impl Fn(&TellLane) -> Option<Loss>, reason: LostReason) {
+        // First, so that none moves into a lane afterwards. They are the newer ones, so they are reported last.
+        let held = self.peer.lose_held(reason, None);
+        let mut losses = self.peer.lanes.lose(tells);
+        losses.extend(held.map(|loss| (0, loss)));
+        self.report_lost(losses);
+    }
+
     fn report_lost(&mut self, losses: Vec<(u8, Loss)>) {
         // The tells that the peer has returned are older.
         self.return_unhandled();
         for (n, loss) in &losses {
+            self.peer.redeem_tickets(&self.peer.lanes[usize::from(*n)]);
             let (peer, lane) = (self.peer.address.clone(), Lane::Tell(*n));
             let Loss { frames, bytes, reason, .. } = *loss;
             say!(self.log_of_tells, warn, %lane, frames, bytes, ?reason, "tells lost");

@@ -3,6 +3,7 @@
 use super::{AssociationError, BudgetScope, Cycle, PeerError, StreamError};
 use crate::wire::FrameError;
 use crate::wire::call::Refusal;
+use crate::wire::control::Fate;
 use crate::wire::items::Abort;
 
 /// Why a call has no response.
@@ -201,6 +202,17 @@ impl CallError {
             Refusal::ShuttingDown => Self::ShuttingDown,
             Refusal::Overloaded => Self::TooMany,
             Refusal::Refused => Self::Refused(text),
+        }
+    }
+
+    /// Why a message in a mailbox is lost, if it is.
+    pub(crate) fn of_fate(fate: Fate) -> Option<Self> {
+        match fate {
+            Fate::Handled => None,
+            Fate::Unhandled => Some(Self::NoHandler),
+            Fate::Interrupted => {
+                Some(Self::Failed("the actor has stopped, and may have taken the message".into()))
+            }
         }
     }
 

@@ -9,7 +9,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
+use crate::peer::PeerCore;
+use crate::peer::inbound::Taken;
 use crate::util::sync::Mutex;
+use crate::util::tasks::BoxFuture;
 use crate::wire::address::Address;
 use crate::wire::call::Refusal;
 use crate::wire::frame::FrameError;
@@ -47,22 +50,43 @@ pub trait RemoteMessageSink: Send + Sync + 'static {
     #[doc(hidden)]
     fn deliver_or_return(
         &self,
-        from: &Address,
+        arrival: Arrival<'_>,
         tell: RemoteTellRef<'_>,
     ) -> Result<(), Undelivered> {
-        self.try_deliver(from, tell).map_err(|text| Undelivered { refusal: Refusal::Failed, text })
+        let failed = |text| Undelivered::new(Refusal::Failed, text);
+        self.try_deliver(arrival.peer.public_address(), tell).map_err(failed)
     }
 }
 
-/// Why a sink has not handled a tell. The sender gets the tell back, unless the handler has run and [failed](Refusal::Failed).
-#[derive(Debug)]
+/// Where a tell comes from.
+#[derive(Clone, Copy)]
 #[allow(
     unreachable_pub,
     reason = "in a hidden method, which users cannot override without the name"
 )]
-pub struct Undelivered {
-    pub(crate) refusal: Refusal,
-    pub(crate) text: String,
+#[cfg_attr(not(feature = "atomr"), expect(dead_code))]
+pub struct Arrival<'a> {
+    pub(crate) peer: &'a PeerCore,
+    /// The tell is the next one of these.
+    pub(crate) tells: &'a Taken,
+}
+
+/// Why a sink has not handled a tell.
+#[allow(unreachable_pub, reason = "as above")]
+pub struct Undelivered(pub(crate) Obstacle);
+
+pub(crate) enum Obstacle {
+    /// The sender gets the tell back, unless the handler has run and [failed](Refusal::Failed).
+    Refused(Refusal, String),
+    /// The lane waits for this, and then passes the tell again.
+    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
+    NotYet(BoxFuture<'static, ()>),
+}
+
+impl Undelivered {
+    pub(crate) fn new(refusal: Refusal, text: String) -> Self {
+        Self(Obstacle::Refused(refusal, text))
+    }
 }
 
 impl<F: Fn(&Address, RemoteTellRef<'_>) + Send + Sync + 'static> RemoteMessageSink for F {

@@ -14,6 +14,8 @@ pub(crate) mod handler;
 #[cfg(feature = "atomr")]
 pub(crate) mod infallible;
 mod intercept;
+#[cfg(feature = "atomr")]
+mod mailboxes;
 pub(crate) mod read;
 pub(crate) mod received;
 pub(crate) mod routes;

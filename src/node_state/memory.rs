@@ -14,13 +14,14 @@
 //! A message that finds no room waits, and flow control holds its sender back. The memory that it waits for may belong to a handler
 //! that waits for this very message. So each [`Class`] of messages may also overdraw the account by a little.
 //!
-//! * `holder` has the charges, and `peer` the holders that each peer has.
+//! * `holder` has the charges, and `peer` the holders that each peer has. `queue` is the charge of a queue of tells.
 //! * `backstop` pauses running handlers, as the last resort.
 //! * `warning` logs a lasting shortage.
 
 mod backstop;
 mod holder;
 mod peer;
+mod queue;
 #[cfg(test)]
 mod tests;
 mod warning;
@@ -37,6 +38,7 @@ use crate::wire::bidi::{MAX_DEPTH, Tier};
 pub(crate) use backstop::{Backstop, pausable};
 pub(crate) use holder::{Charge, Holder};
 pub(crate) use peer::PeerMemory;
+pub(crate) use queue::QueueMemory;
 
 /// A message of up to so many bytes never waits for memory.
 pub(crate) const SMALL_MESSAGE: usize = 4 * 1024;

@@ -3,6 +3,7 @@
 //! * `identities` holds the present certificate and admission policy.
 //! * `memory` is the account that `total_memory` sizes, and `buffers` has the buffers of large messages.
 //! * `subscriptions` counts feeds for the shutdown, and `log_limit` limits the rate of log lines.
+//! * `actor_tasks` knows which tasks are actors.
 //! * `decisions` logs why work is shed, refused or held back.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -26,6 +27,7 @@ use crate::telemetry::event::Event;
 use crate::util::sync::{Mutex, RwLock};
 use crate::wire::address::{Address, Incarnation};
 
+pub(crate) mod actor_tasks;
 pub(crate) mod buffers;
 pub(crate) mod decisions;
 pub(crate) mod dispatch;
@@ -83,6 +85,7 @@ pub(crate) struct NodeState {
     pub(crate) identities: Identities,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) feed_turns: FeedTurns,
+    pub(crate) actor_tasks: actor_tasks::ActorTasks,
     /// The values that peers add to every request of this node.
     pub(crate) context: Arc<NodeContext>,
     /// If this is a hidden node: the one whose messages to itself it carries.
@@ -107,6 +110,7 @@ impl NodeState {
             identities: Identities::default(),
             subscriptions: Subscriptions::default(),
             feed_turns: FeedTurns::new(&runtime),
+            actor_tasks: Default::default(),
             context: Arc::default(),
             parent: None,
             learnt_cluster: SetOnce::new(),

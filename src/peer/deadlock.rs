@@ -5,7 +5,7 @@
 //! waits of the handlers that hold those tells up. A wait that gets its own probe back is part of a cycle, and ends.
 //!
 //! A handler's own `flush` certainly holds up its lane. Other waits are only suspects: a handler may not await the task
-//! that it spawned, and a full lane may still drain. A suspect is confirmed after [`GRACE`] without progress.
+//! that it spawned, a full lane may still drain, and an actor may not be the one whose mailbox holds the tells. A suspect is confirmed after [`GRACE`] without progress.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::hash::BuildHasher;
@@ -30,7 +30,7 @@ pub(crate) use wait::Goal;
 use wait::{Caller, Holder, Wait};
 
 /// How long a suspect must make no progress before it counts.
-const GRACE: Duration = Duration::from_secs(5);
+pub(crate) const GRACE: Duration = Duration::from_secs(5);
 
 /// For so long after a cycle, suspects that hold up its [`Backlog`] count at once. Those tells close the same cycle
 /// again, and each would cost [`GRACE`].
@@ -78,7 +78,10 @@ impl State {
             return true;
         }
         let Some(backlog) = self.backlogs.get_mut(&from.address) else { return false };
-        let busy = |&(lane, until): &(Lane, u64)| from.inbound.busy_before(lane, until).is_some();
+        let busy = |&(lane, until): &(Lane, u64)| {
+            from.inbound.busy_before(lane, until).is_some()
+                || from.inbound.is_in_mailbox_before(lane, until)
+        };
         let recurs = backlog.lanes.iter().any(busy);
         if recurs {
             backlog.last_cycle = now;
@@ -111,7 +114,8 @@ impl Drop for Registered<'_> {
 /// Resolves if the caller's wait for `goal` is part of a cycle. Cancel-safe.
 pub(crate) async fn cycle(peer: &Arc<PeerCore>, handle: &MadeIn, goal: Goal) -> Cycle {
     if let Some(detector) = peer.detector.upgrade()
-        && let Some(holder) = Holder::of_caller(handle, detector.reader())
+        && let Some(holder) =
+            Holder::of_caller(handle, detector.reader(), &peer.node.public().actor_tasks)
     {
         let (found, cycle) = oneshot::channel();
         let wait = Wait::new(Arc::clone(peer), holder, goal);
@@ -158,7 +162,7 @@ impl Detector {
         let reader = self.reader();
         let mut state = self.state.lock();
         match state.waits.get_mut(&id) {
-            Some(entry) if entry.wait.holder.is_active(reader) => {
+            Some(entry) if entry.wait.is_active(reader) => {
                 entry.forwarded.clear();
                 entry.wait.send(Probe { wait: id, round, confirmed: true, ..Probe::default() });
             }
@@ -174,11 +178,17 @@ impl Detector {
         let busy = |&(lane, until): &(Lane, u64)| from.inbound.busy_before(lane, until);
         let lanes: Vec<Arc<Activity>> =
             probe.lanes.iter().take(MAX_TELL_LANES.into()).filter_map(busy).collect();
-        if lanes.is_empty() {
+        let mut awaited = probe.lanes.iter().take(MAX_TELL_LANES.into());
+        let is_in_mailbox =
+            awaited.any(|&(lane, until)| from.inbound.is_in_mailbox_before(lane, until));
+        if lanes.is_empty() && !is_in_mailbox {
             return;
         }
         // `None` if the wait holds up none of the lanes.
         let confirmed = |wait: &mut Wait| {
+            if let Holder::Actor(_) = wait.holder {
+                return is_in_mailbox.then(|| wait.stalled_for() >= GRACE && probe.confirmed);
+            }
             let held = lanes.iter().filter(|lane| wait.holder.holds(lane, reader));
             let stalled = held.map(|lane| lane.stalled_for()).max()?;
             let confirmed = wait.is_certain() || stalled.min(wait.stalled_for()) >= GRACE;

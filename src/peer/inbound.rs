@@ -8,10 +8,13 @@
 //! can pass nothing on any more. What then arrives twice is left out.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use tokio::sync::{Notify, SetOnce};
+use tokio::time::sleep;
 
 use crate::payload::context::NodeContext;
 use crate::telemetry::stats::ReceivedStats;
@@ -21,10 +24,12 @@ use crate::wire::control::{Instance, Resume};
 use crate::wire::frame::FrameError;
 use crate::wire::lane::Lane;
 use activity::Activity;
+use deferred::{DeferredTells, Report};
 use former::FormerTells;
 use lane::{InboundLane, Position};
 
 pub(crate) mod activity;
+pub(crate) mod deferred;
 mod former;
 mod lane;
 mod large;
@@ -38,6 +43,9 @@ pub(crate) use large::{Grant, LargeFrames};
 /// From so many handled bytes on, the acknowledgement is sent at once. Few, so that the sender can use their memory again
 /// while it is still in its CPU's caches.
 const ACKNOWLEDGE: usize = 512 * 1024;
+
+/// How often a shutdown looks whether the actors have finished.
+const MAILBOX_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// For how many of the peer's former processes the positions are kept.
 const FORMER: usize = 16;
@@ -55,8 +63,8 @@ pub(crate) struct Inbound {
     /// From so many on, the acknowledgement is sent at once.
     urgent: usize,
     large: LargeFrames,
-    /// Set when the node has ended. From then on no handler is called.
-    over: SetOnce<()>,
+    /// Set when the node has ended. From then on no handler is called. It holds how many tells were in mailboxes then.
+    over: SetOnce<u64>,
     pub(crate) gossip_received: AtomicU64,
     /// How many of them could not be decoded.
     pub(crate) gossip_refused: AtomicU64,
@@ -202,6 +210,40 @@ impl Inbound {
         self.state.lock().lanes.get(&lane).map(|lane| lane.unhandled(said)).unwrap_or_default()
     }
 
+    fn deferred(&self, lane: Lane) -> Option<Arc<DeferredTells>> {
+        self.state.lock().lanes.get(&lane).map(|lane| lane.deferred())
+    }
+
+    /// See [`DeferredTells::report`].
+    pub(crate) fn report_deferred(&self, lane: Lane, epoch: u64, acknowledged: u64) -> Report {
+        self.deferred(lane).map(|it| it.report(lane, epoch, acknowledged)).unwrap_or_default()
+    }
+
+    pub(crate) fn confirm_losses(&self, lane: Lane, runs: &[Range<u64>]) {
+        self.deferred(lane).into_iter().for_each(|deferred| deferred.confirm(runs));
+    }
+
+    /// Whether a tell of the lane before `until` waits in a mailbox.
+    pub(crate) fn is_in_mailbox_before(&self, lane: Lane, until: u64) -> bool {
+        self.deferred(lane).is_some_and(|deferred| deferred.waits_before(until))
+    }
+
+    /// How many tells wait in mailboxes.
+    pub(crate) fn in_mailboxes(&self) -> u64 {
+        self.state.lock().lanes.values().map(|lane| lane.deferred().waiting()).sum()
+    }
+
+    /// Waits for the tells that are in mailboxes at the time of this call, or on their way there. Cancel-safe.
+    pub(crate) fn mailboxes_settled(&self) -> impl Future<Output = ()> + use<> {
+        let end = |lane: &Arc<InboundLane>| Some((lane.deferred(), lane.next()?));
+        let ends = Vec::from_iter(self.state.lock().lanes.values().filter_map(end));
+        async move {
+            while ends.iter().any(|(deferred, end)| deferred.waits_before(*end)) {
+                sleep(MAILBOX_CHECK_INTERVAL).await;
+            }
+        }
+    }
+
     /// Has everything that was handled acknowledged now, however little it is.
     pub(crate) fn ack_soon(&self) {
         self.delivered.notify_one();
@@ -218,22 +260,30 @@ impl Inbound {
         self.unacknowledged.load(Ordering::Relaxed) > 0 || !self.is_settled()
     }
 
-    /// Whether no handler is busy with tells from this peer.
+    /// Whether no handler or actor is busy with tells from this peer.
     pub(crate) fn is_settled(&self) -> bool {
-        self.state.lock().lanes.values().all(|lane| lane.is_settled())
+        let is_settled =
+            |lane: &Arc<InboundLane>| lane.is_settled() && lane.deferred().waiting() == 0;
+        self.state.lock().lanes.values().all(is_settled)
     }
 
-    /// Waits until no handler is busy with tells from this peer. Cancel-safe.
+    /// Waits until no handler or actor is busy with tells from this peer. Cancel-safe.
     pub(crate) async fn settled(&self) {
         let lanes: Vec<_> = self.state.lock().lanes.values().cloned().collect();
         for lane in lanes {
             lane.settled().await;
         }
+        self.mailboxes_settled().await;
     }
 
     /// Notes that the node has ended. From now on no handler is called, and waiting ones are dropped.
     pub(crate) fn end(&self) {
-        let _ = self.over.set(());
+        let _ = self.over.set(self.in_mailboxes());
+    }
+
+    /// How many tells were in mailboxes when the node ended.
+    pub(crate) fn interrupted(&self) -> u64 {
+        self.over.get().copied().unwrap_or_else(|| self.in_mailboxes())
     }
 
     pub(crate) fn is_over(&self) -> bool {

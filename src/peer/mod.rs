@@ -1,7 +1,8 @@
 //! [`Peer`]: the handle for one peer, which users hold.
 //!
 //! * `shared` ties the state of one peer together, `status` says whether it is connected, and `connecting` waits until it is.
-//! * `outbound` queues tells and gossip, and `inbound` has the positions of received tells.
+//! * `outbound` queues tells and gossip, and `inbound` has the positions of received tells. `windows` feeds the lanes from the
+//!   outboxes of actors.
 //! * `limits`, `permits`, `batches` and `watchdog` keep track of calls and byte streams, and `backlog` of those that a
 //!   quorum has left behind.
 //! * `negotiated_link` is the connection for lanes and servers, and `caller_link` is the same for callers.
@@ -47,6 +48,7 @@ pub(crate) mod shared;
 pub(crate) mod status;
 pub(crate) mod transfers;
 pub(crate) mod watchdog;
+pub(crate) mod windows;
 
 pub(crate) use shared::{Origin, PeerCore};
 
@@ -283,7 +285,11 @@ impl Peer {
             let (all, pairs) = lane.ledger();
             ((Lane::Tell(n), all), (Lane::Tell(n), pairs))
         };
+        // Locked meanwhile, so that no message moves from an outbox to a lane.
+        let outboxes = core.outboxes.lock();
         let (mut lanes, pairs): (Vec<_>, _) = (0..).zip(core.lanes.iter()).map(ledger).unzip();
+        let held_back = outboxes.held();
+        drop(outboxes);
         let received = core.inbound.stats();
         let status = core.status();
         let elapsed = |since: Instant| -> Duration { since.elapsed() };
@@ -315,6 +321,7 @@ impl Peer {
             lanes,
             pairs,
             received,
+            held_back,
             session: core.serial,
         }
     }

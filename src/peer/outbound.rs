@@ -11,6 +11,8 @@
 //!          │ in flight  │   queued    │
 //!   ───────┴────────────┴─────────────┴──►  sequence numbers
 //! ```
+//!
+//! A message to an actor passes its outbox before the lane (`outboxes`), and can stay pending after its `Ack` (`deferred`).
 
 use bytes::Bytes;
 
@@ -20,11 +22,12 @@ use crate::wire::frame::{FrameError, RemoteTellRef};
 
 mod budget;
 mod chunk;
+mod deferred;
 mod gossip;
 mod lane;
 mod lanes;
-mod memory;
 mod moves;
+pub(crate) mod outboxes;
 mod pace;
 mod placements;
 mod queue;
@@ -42,9 +45,10 @@ mod sync {
 
 use crate::wire::frame::CHUNK;
 pub(crate) use budget::{Budget, PeerBudget};
+pub(crate) use deferred::Ticket;
 pub(crate) use gossip::GossipQueue;
 pub(crate) use lane::TellLane;
-pub(crate) use lanes::TellLanes;
+pub(crate) use lanes::{Routed, TellLanes};
 use pace::Load;
 pub(crate) use queue::Numbering;
 pub(crate) use receipts::{LostTell, Receipt};
@@ -81,6 +85,11 @@ pub(crate) trait Claim {
 
     /// Called under the lane's lock, just before the tell gets this sequence `number`. Returns whether the lane is still the right one.
     fn claim(&self, number: u64, is_empty: bool) -> bool;
+
+    /// The lane hands this back when the tell is handled or lost.
+    fn ticket(&self) -> Option<Ticket> {
+        None
+    }
 }
 
 /// For a lane that stands alone.
@@ -97,6 +106,8 @@ impl Claim for RemoteTellRef<'_> {
 /// The result of a successful push.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Pushed {
+    /// The tell's sequence number.
+    pub(crate) number: u64,
     pub(crate) wake: Wake,
     /// How much of the task's budget the push uses up: see [`UNIT`].
     pub(crate) units: usize,

@@ -14,7 +14,8 @@ use super::context::SentContext;
 use super::deadlock::Detector;
 use super::inbound::{Fault, Inbound};
 use super::limits::Limits;
-use super::outbound::{Budget, GossipQueue, PeerBudget, Refused, TellLane, TellLanes};
+use super::outbound::outboxes::Outboxes;
+use super::outbound::{Budget, GossipQueue, Loss, PeerBudget, Refused, TellLane, TellLanes};
 use super::pipeline::Pipeline;
 use super::resumption::DriverHistory;
 use super::status::Status;
@@ -23,17 +24,19 @@ use crate::node_state::NodeState;
 use crate::node_state::log_limit::LogLimit;
 use crate::node_state::memory::PeerMemory;
 use crate::telemetry::event::Event;
-use crate::telemetry::stats::CallStats;
+use crate::telemetry::stats::{CallStats, Lost};
 use crate::util::logging::has_subscriber;
 use crate::util::sync::{Mutex, MutexGuard};
 use crate::util::text::escape;
 use crate::wire::address::{Address, Incarnation};
-use crate::wire::control::{Instance, Probe};
+use crate::wire::control::{Control, Instance};
 use crate::wire::frame::FrameError;
 
 /// How many log lines one peer may cause at once. After that it may cause one per `LOG_REFILL`.
 const LOG_BURST: u32 = 20;
 const LOG_REFILL: Duration = Duration::from_secs(5);
+
+const MAX_NOTICES: usize = 256;
 
 /// Where a peer connects from. A member that claims another address cannot change this.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,13 +57,14 @@ pub(crate) struct PeerCore {
     /// Differs for each record of a peer. It is the session too, unless the record [resumes](Self::resume) an earlier one.
     pub(super) serial: u64,
     pub(crate) driver_history: DriverHistory,
-    /// Deadlock probes that wait for the control lane.
-    pub(crate) probes: Mutex<Vec<Probe>>,
+    /// Deadlock probes and confirmations of losses that wait for the control lane.
+    pub(crate) notices: Mutex<Vec<Control>>,
     /// These two belong to the node. They are weak, because an interceptor and a wait may hold a peer.
     pub(crate) pipeline: Weak<Pipeline>,
     pub(crate) detector: Weak<Detector>,
     pub(super) sent_context: SentContext,
     pub(crate) lanes: TellLanes,
+    pub(crate) outboxes: Outboxes,
     /// The lost tells of the peer's earlier records that no flush had reported.
     pub(crate) inherited_losses: u64,
     /// How many of these and of the lanes' lost tells a flush has reported.
@@ -72,7 +76,7 @@ pub(crate) struct PeerCore {
     pub(crate) topic_tells: AtomicU32,
     /// Set while the node decides whether to forget the peer, and for good if it does.
     pub(crate) is_forgotten: AtomicBool,
-    pub(crate) inbound: Inbound,
+    pub(crate) inbound: Arc<Inbound>,
     /// On the hidden node that receives a node's own messages: the sender's record. Handlers get that one, so that all of
     /// those messages share their lanes.
     pub(crate) reply_through: OnceLock<Arc<Self>>,
@@ -118,11 +122,12 @@ impl PeerCore {
             instance: Instance { incarnation: node.incarnation, session: serial },
             serial,
             driver_history: DriverHistory::default(),
-            probes: Mutex::default(),
+            notices: Mutex::default(),
             pipeline,
             detector,
             sent_context: SentContext::default(),
             lanes: (0..config.tell_lanes).map(lane).collect(),
+            outboxes: Outboxes::new(config.lane_budget.saturating_mul(2), &memory.queued_tells),
             inherited_losses: 0,
             reported_losses: AtomicU64::new(0),
             gossip: GossipQueue::new(config.gossip_budget, &memory.queued_gossip),
@@ -130,10 +135,10 @@ impl PeerCore {
             topic_tells: AtomicU32::new(0),
             is_forgotten: AtomicBool::new(false),
             reply_through: OnceLock::new(),
-            inbound: Inbound::new(
+            inbound: Arc::new(Inbound::new(
                 usize::try_from(config.stream_window).unwrap_or(usize::MAX),
                 config.large_budget,
-            ),
+            )),
             memory,
             limits: OnceLock::new(),
             batches: Batches::default(),
@@ -236,18 +241,43 @@ impl PeerCore {
 
     /// Whether tells or gossip wait to be sent, or tells to be acknowledged.
     pub(crate) fn has_pending(&self) -> bool {
-        self.gossip.needs_writer() || self.lanes.iter().any(|lane| !lane.is_settled())
+        self.gossip.needs_writer() || !self.is_settled()
     }
 
     /// Whether every accepted tell was acknowledged or reported lost.
     pub(crate) fn is_settled(&self) -> bool {
-        self.lanes.iter().all(TellLane::is_settled)
+        let is_holding = self.outboxes.lock().held().frames > 0;
+        !is_holding && self.lanes.iter().all(TellLane::is_settled)
+    }
+
+    /// Leaves a loss that `lane` has counted for the driver to report.
+    pub(crate) fn report_later(&self, lane: u8, loss: Loss) {
+        let mut status = self.status();
+        status.note_failed_tells(
+            lane,
+            loss.reason,
+            Lost { frames: loss.frames, bytes: loss.bytes },
+        );
+        status.returned.push(loss);
+        drop(status);
+        self.wake.notify_one();
+    }
+
+    /// Queues a message that is repeated if it is lost. So it is dropped if the peer does not read its control lane.
+    pub(crate) fn send_notice(&self, notice: Control) {
+        let mut notices = self.notices.lock();
+        if notices.len() < MAX_NOTICES {
+            notices.push(notice);
+        }
+        drop(notices);
+        self.inbound.ack_soon();
     }
 
     /// Accepts no more tells or gossip.
     pub(crate) fn close(&self) {
         self.gossip.close();
         self.lanes.iter().for_each(TellLane::close);
+        self.outboxes.lock().wake_senders();
         self.changed.notify_waiters();
     }
 

@@ -75,6 +75,9 @@ pub(crate) struct Status {
     pub(crate) keep_out: Vec<Incarnation>,
     /// The incarnation of the peer that is refused, with the earlier ones that the node has met.
     pub(crate) quarantined: Option<Incarnation>,
+    /// The latest process of the peer that `atomr::Cluster` has removed.
+    #[cfg(feature = "atomr")]
+    pub(crate) removed: Option<Incarnation>,
     /// The lanes that are or were stuck.
     pub(crate) stuck: BTreeMap<u8, Stuck>,
     /// Tells that the peer's handler has failed on or that could not be queued, by lane and reason, until the driver reports them.

@@ -68,6 +68,8 @@ pub struct PeerStats {
     pub pairs: Vec<(Lane, PairStats)>,
     /// Tells from the peer, by lane.
     pub received: Vec<(Lane, ReceivedStats)>,
+    /// Messages that wait for room in an actor's mailbox, and are in no lane yet.
+    pub(crate) held_back: Lost,
     /// Changes when the peer was forgotten and is known again, because all sums then begin at zero.
     pub(crate) session: u64,
 }
@@ -75,7 +77,14 @@ pub struct PeerStats {
 impl PeerStats {
     /// The sum of all tell lanes to the peer.
     pub fn tells(&self) -> LaneStats {
-        let mut sum = LaneStats::default();
+        let Lost { frames, bytes } = self.held_back;
+        let mut sum = LaneStats {
+            accepted_frames: frames,
+            accepted_bytes: bytes,
+            queued_frames: frames,
+            queued_bytes: bytes,
+            ..LaneStats::default()
+        };
         for (_, lane) in &self.lanes {
             sum.add(lane);
         }
@@ -383,13 +392,18 @@ pub struct ShutdownReport {
     /// [finite](crate::Feed::finite) feed that outlasts the deadline also counts as an interrupted byte stream, and then the
     /// report is not clean.
     pub interrupted_subscriptions: u64,
+    /// How many messages from peers were still in the mailboxes of atomr actors at the deadline. Their senders report them as lost.
+    pub interrupted_messages: u64,
     /// How long the shutdown took.
     pub took: Duration,
 }
 
 impl ShutdownReport {
-    /// Whether the shutdown lost no tell, and interrupted no call, byte stream or finite feed.
+    /// Whether the shutdown lost no tell, and interrupted no call, byte stream, finite feed or actor's backlog.
     pub fn is_clean(&self) -> bool {
-        self.lost.is_empty() && self.interrupted_streams == 0 && self.interrupted_calls == 0
+        self.lost.is_empty()
+            && self.interrupted_streams == 0
+            && self.interrupted_calls == 0
+            && self.interrupted_messages == 0
     }
 }

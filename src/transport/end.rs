@@ -29,11 +29,12 @@ impl ClusterTransport {
     ///
     /// 1. The node refuses new calls and byte streams from its peers. Handlers still respond to earlier calls, and
     ///    [finite](crate::Feed::finite) feeds continue. Other feeds send the items that are ready, and end.
-    /// 2. It waits for the calls of earlier [quorums](crate::group::Group::quorum), sends its queued tells, and waits for their
+    /// 2. It waits for the messages in atomr actors' mailboxes and for the calls of earlier
+    ///    [quorums](crate::group::Group::quorum), sends its queued tells, and waits for their
     ///    acknowledgements. Until this step ends, you and the handlers can still send to any peer. Only handlers can subscribe,
     ///    and only to finite feeds.
     /// 3. It stops accepting messages for sending, and waits for the calls and byte streams that are in flight.
-    /// 4. Handlers finish the tells that they have received, and the node acknowledges those.
+    /// 4. Handlers and actors finish the tells that they have received, and the node acknowledges those.
     /// 5. It sends its remaining gossip, such as a leave announcement, says goodbye to its peers, and closes the socket.
     ///
     /// If tells are queued for an unreachable peer, step 2 takes most of the time. The node reserves a fifth of `deadline` for
@@ -114,6 +115,7 @@ impl ClusterTransport {
             let (calls, streams) = peer.0.limits_in_use().map_or((0, 0), Limits::interrupted);
             report.interrupted_calls += calls;
             report.interrupted_streams += streams;
+            report.interrupted_messages += peer.0.inbound.interrupted();
             report.acknowledged += tells.acknowledged_frames;
             // Tells are pending here only if a task did not end in time. They were not delivered either.
             let (lost, pending) = (tells.lost_in_all(), tells.pending());
@@ -177,7 +179,10 @@ async fn explained(peers: &[Peer], settled: impl Future<Output = ()>) {
     if timeout(MOMENT, &mut settled).await.is_ok() {
         return;
     }
-    let waits = |peer: &&Peer| !peer.0.is_settled() || peer.0.call_stats().under_way > 0;
+    let waits = |peer: &&Peer| {
+        let core = &peer.0;
+        !core.is_settled() || core.inbound.in_mailboxes() > 0 || core.call_stats().under_way > 0
+    };
     let mut waited_for = peers.iter().filter(waits);
     if let Some(peer) = waited_for.next() {
         let (peer, others) = (peer.address(), waited_for.count());
@@ -193,7 +198,10 @@ async fn end(node: Arc<NodeState>, open: Open, deadline: Instant) {
     // handlers of tells that are busy at the end get another.
     let rest = (deadline.saturating_duration_since(Instant::now()) / 10).min(LINGER);
     let soon = deadline - rest;
+    let in_mailboxes = join_all(peers.iter().map(|peer| peer.0.inbound.mailboxes_settled()));
     let settled = async {
+        // While the actors can still reply.
+        in_mailboxes.await;
         for limits in limits(&peers) {
             limits.responded().await;
         }

@@ -5,6 +5,7 @@
 //! * `preemption` measures the time that a thread has lost to others.
 //! * `sync` has locks that ignore poisoning.
 //! * `lists` prunes lists of weak references.
+//! * `runs` is a set of sequence numbers.
 //! * `backoff` spreads retries.
 //! * `hash` is the same in every build.
 //! * `text` escapes and truncates text.
@@ -15,6 +16,7 @@ pub(crate) mod hash;
 pub(crate) mod lists;
 pub(crate) mod logging;
 pub(crate) mod preemption;
+pub(crate) mod runs;
 pub(crate) mod standby;
 pub(crate) mod sync;
 pub(crate) mod tasks;

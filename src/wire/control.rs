@@ -3,7 +3,7 @@
 //! A control message is a frame like any other: a 4-byte big-endian length, and then at most [`MAX_CONTROL`]
 //! bytes of bincode.
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -157,16 +157,42 @@ pub(crate) enum Control {
         refusal: u8,
         reason: String,
     },
+    /// These tells wait in mailboxes, so their `Ack` does not mean that they are handled. The message comes before that `Ack`.
+    Deferred {
+        lane: Lane,
+        runs: Vec<Range<u64>>,
+    },
+    /// What has become of the deferred tells in `runs`. If they are lost, the message comes after their `Ack`.
+    Settled {
+        lane: Lane,
+        fate: Fate,
+        runs: Vec<Range<u64>>,
+    },
+    /// The sender has read a `Settled` that reports these tells as lost.
+    LossSeen {
+        lane: Lane,
+        runs: Vec<Range<u64>>,
+    },
     /// A message of a later version, which is skipped. This variant stays the last one, and is never sent.
     #[serde(skip)]
     Unknown,
 }
 
 /// How many messages there are in [`Control`]. Greater numbers are [`Control::Unknown`].
-const MESSAGES: u32 = 10;
+const MESSAGES: u32 = 13;
 
 /// The number of [`Control::Unassigned`].
 const UNASSIGNED: u32 = 6;
+
+/// What has become of a deferred tell.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Fate {
+    Handled,
+    /// Its actor has stopped before it took the tell.
+    Unhandled,
+    /// Its actor has stopped, and may have taken the tell.
+    Interrupted,
+}
 
 /// Says that a tell handler of the sender waits for the receiver's handlers. A probe that returns to the wait where it
 /// began has found a deadlock.
@@ -216,6 +242,9 @@ impl From<u32> for GoodbyeReason {
 }
 
 impl Control {
+    /// So many runs fit into [`MAX_CONTROL`].
+    pub(crate) const MAX_RUNS: usize = 400;
+
     /// Appends the message, length prefix included.
     pub(crate) fn encode(&self, buf: &mut BytesMut) -> Result<(), FrameError> {
         encode_prefixed(buf, |buf| codec::encode(self, buf))
@@ -293,6 +322,11 @@ mod tests {
             Control::Goodbye { reason: GoodbyeReason::Idle },
             Control::Failed { lane: Lane::Tell(3), tells: 2, bytes: 300 },
             Control::Probe(largest_probe()),
+            Control::Settled {
+                lane: Lane::Tell(3),
+                fate: Fate::Interrupted,
+                runs: vec![u64::MAX - 1..u64::MAX; Control::MAX_RUNS],
+            },
             Control::Context {
                 version: u64::MAX,
                 values: vec![7; crate::wire::context::MAX_NODE_CONTEXT],

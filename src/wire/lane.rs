@@ -33,7 +33,7 @@ pub enum Lane {
 }
 
 /// Stands for the target path of a tell.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct TargetHash(pub(crate) u64);
 
 impl TargetHash {

@@ -2,6 +2,7 @@
 //! What each test measured is printed (`--nocapture`).
 #![cfg(target_os = "linux")]
 
+mod actors;
 mod bound;
 mod container;
 mod crashed_clients;

@@ -1,17 +1,17 @@
 //! [`RemoteActors`]: typed actors of different nodes send to each other and watch each other.
 //!
-//! An [`ActorRef`] to an actor on another node puts each message into the tell lane of its peer before `tell`
-//! returns, so the order is kept. The lane ignores its budgets for these messages, because `ActorRef::tell` can
-//! neither wait nor refuse.
+//! An [`ActorRef`] to an actor on another node queues each message for its peer before `tell` returns, so the order is kept. The
+//! queues ignore their budgets for these messages, because `ActorRef::tell` can neither wait nor refuse.
 //!
 //! * `remote` sends, and `incoming` receives. `handle` has the references in messages, and `ask` the replies.
 //! * `watch` is the watching side of death watch, and `watchers` the watched side. `monitor` checks the nodes of both.
-//! * `sentry` and `sweeper` notice that an exposed actor has stopped.
+//! * `exposure` has the exposed actors, `mailbox` observes what they handle, and `sweeper` notices that they have stopped.
+//! * `startup` lets early messages wait for their actor, and `members` takes the news of a cluster.
 
-use std::any::{Any, type_name};
+use std::any::type_name;
 use std::collections::HashSet;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::net::Ipv6Addr;
 use std::sync::{Arc, Once, OnceLock, Weak};
 
 use atomr_core::actor::{
@@ -33,22 +33,27 @@ use crate::wire::address::{Address, AddressError};
 use crate::wire::frame::FrameError;
 
 mod ask;
+mod exposure;
 mod handle;
 mod incoming;
+mod mailbox;
+mod members;
 mod monitor;
 mod remote;
-mod sentry;
+mod startup;
 mod sweeper;
 mod watch;
 mod watchers;
 
 use ask::Asks;
 pub use ask::{Ask, ReplyTo};
-pub use handle::ActorHandle;
-use incoming::{Incoming, NoActorMessages, Target};
+use exposure::Exposures;
+pub use handle::{ActorHandle, Watchable};
+use incoming::{Incoming, NoActorMessages};
+use mailbox::RealSender;
 pub use remote::remote_sender;
 use remote::{RemoteActor, typed};
-use sentry::{ExposureId, Sentry};
+use startup::Startup;
 use sweeper::Sweeper;
 use watch::Watches;
 use watchers::Watchers;
@@ -68,6 +73,9 @@ const NO_REPLY: &str = "atomr/no-reply";
 /// The target path of all replies, and the sender of each ask. No actor has it.
 const ASK_PATH: &str = "/temp/ask";
 
+/// The sender of an ask that has failed before it was sent. It is as long as [`ASK_PATH`].
+const WITHDRAWN_PATH: &str = "/temp/off";
+
 /// The actors of one [`ActorSystem`] on this node, and those that they can reach on other nodes.
 ///
 /// 1. [`expose_actor`](Self::expose_actor) lets other nodes send to an actor of this node.
@@ -78,8 +86,8 @@ const ASK_PATH: &str = "/temp/ask";
 ///
 /// Messages from one actor to another arrive in order and exactly once, even across reconnects, while both processes live and
 /// no outage is longer than `retention`. `ActorRef::tell` never waits and never fails, so the queue of unsent messages is
-/// unbounded, like atomr's own mailboxes. A message counts as handled once it is in the actor's mailbox. One that does not get
-/// there is reported like [any lost tell](ClusterTransport::on_dead_letter).
+/// unbounded, like atomr's own mailboxes. A message counts as handled once the actor has finished it. Any other
+/// is reported like [any lost tell](ClusterTransport::on_dead_letter).
 ///
 /// Messages are [encoded as those of a declaration](crate::manual::guide#payloads), so their types can change in a rolling upgrade. A
 /// type must keep its name, but may move to another module.
@@ -137,8 +145,10 @@ struct Inner {
     local_address: AtomrAddress,
     transport: WeakTransport,
     node: Arc<NodeState>,
-    /// By path, as in `/user/greeter`.
-    exposed: RwLock<foldhash::HashMap<String, Arc<Exposed>>>,
+    exposures: Exposures,
+    startup: Startup,
+    /// The members of this node's cluster, while it is one.
+    members: Mutex<HashSet<Address>>,
     /// The message types of all actors that were ever exposed.
     manifests: RwLock<HashSet<&'static str>>,
     sweeper: Sweeper,
@@ -147,15 +157,6 @@ struct Inner {
     /// Starts the task that checks the nodes of both.
     monitor: Once,
     asks: Asks,
-}
-
-/// An actor that other nodes can reach.
-struct Exposed {
-    actor: Box<dyn Target>,
-    id: ExposureId,
-    sentry: ActorRef<()>,
-    /// Set before the sentry withdraws the actor and tells its watchers.
-    has_stopped: Arc<AtomicBool>,
 }
 
 impl RemoteActors {
@@ -169,7 +170,9 @@ impl RemoteActors {
             local_address: node.address().into(),
             transport: node.downgrade(),
             node: Arc::clone(node.node()),
-            exposed: RwLock::default(),
+            exposures: Exposures::default(),
+            startup: Startup::default(),
+            members: Mutex::default(),
             manifests: RwLock::default(),
             sweeper: Sweeper::default(),
             watches: Mutex::default(),
@@ -183,24 +186,14 @@ impl RemoteActors {
 
     /// Lets other nodes send to `actor`, watch it and stop it, until it stops.
     ///
-    /// An actor that expects replies must be exposed before it sends its request. It can expose itself in `pre_start`.
+    /// An actor that expects replies must be exposed before it sends its request. It can expose itself in `pre_start`. For the first 3 s after the node
+    /// has begun to take tells, or has joined its [`Cluster`](super::Cluster), a message waits for its actor to be exposed.
     pub fn expose_actor<M: DeserializeOwned + Send + 'static>(&self, actor: ActorRef<M>) {
-        let path = actor.path().to_string_without_address();
-        self.inner.manifests.write().insert(type_name::<M>());
-        let id = ExposureId::next();
-        let has_stopped = Arc::<AtomicBool>::default();
-        // Without a lock, because atomr calls the application's observer.
-        match Sentry::start(&self.system, &self.inner, &actor, id, Arc::clone(&has_stopped)) {
-            Ok(sentry) => {
-                let entry = Arc::new(Exposed { actor: Box::new(actor), id, sentry, has_stopped });
-                self.inner.sweeper.add(Arc::clone(&entry));
-                let mut exposed = self.inner.exposed.write();
-                // The sentry removes the actor from this map when it stops.
-                let _replaced = (!entry.has_stopped()).then(|| exposed.insert(path, entry));
-                drop(exposed);
-            }
-            Err(error) => tracing::error!(%path, %error, "cannot expose this actor to other nodes"),
-        }
+        let inner = &*self.inner;
+        let Some(exposed) = inner.exposures.add(inner, &actor) else { return };
+        inner.manifests.write().insert(type_name::<M>());
+        inner.sweeper.add(&self.system, exposed);
+        inner.startup.changed.notify_waiters();
     }
 
     /// Returns a handle to the actor at `path`, such as `akka.quic://system@host:port/user/greeter`. Its messages
@@ -220,7 +213,8 @@ impl RemoteActors {
         }
         let not_exposed =
             || SelectionError::NotExposed { path: target.into(), message: type_name::<M>() };
-        self.inner.local(target).ok_or_else(not_exposed)
+        let exposed = self.inner.exposures.get(target);
+        exposed.and_then(|exposed| exposed.typed().cloned()).ok_or_else(not_exposed)
     }
 
     /// Returns a handle to the actor at `path`, such as `akka.quic://system@host:port/user/greeter`, on this node or another. The
@@ -249,12 +243,7 @@ impl RemoteActors {
                 Address::try_from(&actor.path().address).map_err(SelectionError::Address)?;
             return Ok(ActorHandle::new(&self.inner, &address, &path));
         }
-        // A predecessor of the same name may still look alive. Only clones of one reference share the memory of their path.
-        let is_exposed =
-            self.inner.local::<M>(&path).is_some_and(|it| std::ptr::eq(it.path(), actor.path()));
-        if !is_exposed && !actor.is_terminated() {
-            self.expose_actor(actor.clone());
-        }
+        self.expose_actor(actor.clone());
         Ok(ActorHandle::new(&self.inner, &self.inner.own, &path))
     }
 
@@ -263,10 +252,13 @@ impl RemoteActors {
     ///
     /// The sender must have sent with `tell_from`, or the result is `None`. It must be [exposed](Self::expose_actor) on its node, or
     /// the reply is reported lost.
+    ///
+    /// To reply later, keep this reference and not a clone of `ctx.sender()`. The node takes a message for handled when its `Sender`
+    /// or that of a later message is dropped.
     pub fn sender<M: Serialize + Send + 'static>(&self, sender: &Sender) -> Option<ActorRef<M>> {
         let Some(actor) = sender.local() else { return remote_sender(sender) };
         // A sender of this node can also name a remote actor in its place.
-        let address = if actor.is_remote() {
+        let address = if actor.path().address.has_global_scope() {
             &Address::try_from(&actor.path().address).ok()?
         } else {
             &self.inner.own
@@ -285,24 +277,30 @@ impl RemoteActors {
         letter: &DeadLetter<'_>,
     ) -> Option<Result<M, FrameError>> {
         let tell = &letter.tell;
-        let is_told = tell.manifest == type_name::<M>() && tell.sender_path != Some(ASK_PATH);
+        let is_told = tell.manifest == type_name::<M>()
+            && !matches!(tell.sender_path, Some(ASK_PATH | WITHDRAWN_PATH));
         is_told.then(|| {
             self.inner.decode(cbor::Sender::SameType, tell.payload).map_err(FrameError::Decode)
         })
     }
 
     /// Watches `target`, as `ctx.watch` does for actors of the same node. atomr's own `ctx.watch` does nothing for
-    /// actors of other nodes.
+    /// an `ActorRef` to another node, and takes no [`ActorHandle`].
     ///
     /// The watching actor's `on_terminated` is called once, for the first of these:
     ///
     /// * The target stops.
     /// * The target's process ends, is replaced, or is [quarantined](crate::Peer::quarantine).
-    /// * The target's node cannot be reached for about twice the
-    ///   [`idle_timeout`](crate::ConfigBuilder::idle_timeout). It may still be alive, and come back.
+    /// * The target's node cannot be reached for about twice the [`idle_timeout`](crate::ConfigBuilder::idle_timeout). It may still be
+    ///   alive, and come back. This does not apply while both nodes are members of a [`Cluster`](super::Cluster).
     ///
     /// As in local atomr, `on_terminated` can overtake the target's last messages.
-    pub fn watch<A: Actor, M: Send + 'static>(&self, ctx: &mut Context<A>, target: &ActorRef<M>) {
+    pub fn watch<A: Actor, M: Send + 'static>(
+        &self,
+        ctx: &mut Context<A>,
+        target: &impl Watchable<M>,
+    ) {
+        let target = target.as_actor_ref();
         if !target.is_remote() {
             return ctx.watch(target);
         }
@@ -313,7 +311,12 @@ impl RemoteActors {
     }
 
     /// Ends [`watch`](Self::watch).
-    pub fn unwatch<A: Actor, M: Send + 'static>(&self, ctx: &mut Context<A>, target: &ActorRef<M>) {
+    pub fn unwatch<A: Actor, M: Send + 'static>(
+        &self,
+        ctx: &mut Context<A>,
+        target: &impl Watchable<M>,
+    ) {
+        let target = target.as_actor_ref();
         match target.is_remote() {
             true => self.inner.unwatch(ctx.path(), target.path()),
             false => ctx.unwatch(target),
@@ -337,6 +340,7 @@ impl RemoteActors {
     }
 
     fn sink(&self, others: Option<Arc<dyn RemoteMessageSink>>) -> TellSink {
+        self.inner.startup.end_soon();
         TellSink::new::<Self>(Arc::new(Incoming { actors: Arc::clone(&self.inner), others }))
     }
 }
@@ -373,35 +377,24 @@ pub enum SelectionError {
 fn split(path: &str) -> Result<(Address, &str), AddressError> {
     let host = path.find("://").map_or(0, |scheme| scheme + 3);
     let end = path[host..].find('/').map_or(path.len(), |slash| host + slash);
-    Ok((path[..end].parse()?, &path[end..]))
+    Ok((parse_address(&path[..end])?, &path[end..]))
 }
 
-impl Exposed {
-    fn has_stopped(&self) -> bool {
-        self.has_stopped.load(Ordering::Acquire)
-    }
+/// atomr prints a numeric IPv6 host without brackets. It always adds the port, so the last colon ends the host.
+fn parse_address(text: &str) -> Result<Address, AddressError> {
+    text.parse().or_else(|error| {
+        let parts =
+            text.split_once('@').and_then(|(system, at)| Some((system, at.rsplit_once(':')?)));
+        match parts {
+            Some((system, (host, port))) if host.parse::<Ipv6Addr>().is_ok() => {
+                format!("{system}@[{host}]:{port}").parse()
+            }
+            _ => Err(error),
+        }
+    })
 }
 
 impl Inner {
-    /// The exposed actor at `path`, if its messages are of type `M`.
-    fn local<M: Send + 'static>(&self, path: &str) -> Option<ActorRef<M>> {
-        let exposed = self.exposed(path)?;
-        let actor: &dyn Any = &*exposed.actor;
-        actor.downcast_ref().cloned()
-    }
-
-    fn exposed(&self, path: &str) -> Option<Arc<Exposed>> {
-        self.exposed.read().get(path).cloned()
-    }
-
-    /// Ends the exposure of the actor at `path`. Another actor may have taken the path already.
-    fn withdraw(&self, path: &str, id: ExposureId) {
-        let mut exposed = self.exposed.write();
-        if exposed.get(path).is_some_and(|exposed| exposed.id == id) {
-            exposed.remove(path);
-        }
-    }
-
     /// A handle to the actor at `path` on the node at `address`.
     fn remote(&self, address: &Address, path: &str) -> RemoteActor {
         let names = path.split('/').filter(|name| !name.is_empty());
@@ -419,28 +412,27 @@ impl Inner {
     }
 
     /// The sender of a message from the node at `from`. It may be on any node.
-    fn sender(&self, from: &Address, path: &str) -> Sender {
+    fn sender(&self, from: &Address, path: &str) -> RealSender {
         if path == ASK_PATH {
-            return Sender::None;
+            return RealSender::None;
         }
         let (address, path) = match path.starts_with('/') {
             true => (from.clone(), path),
             false => match split(path) {
                 Ok(split) => split,
-                Err(_) => return Sender::None,
+                Err(_) => return RealSender::None,
             },
         };
         if address == self.own {
-            let exposed = self.exposed(path);
-            return exposed.map_or(Sender::None, |it| Sender::Local(it.actor.untyped()));
+            let exposed = self.exposures.get(path);
+            return exposed.map_or(RealSender::None, |it| RealSender::Local(it.actor.untyped()));
         }
         // An answer makes the node a known peer, and a member could name any number of nodes.
         let has_room = |transport: ClusterTransport| transport.has_room_for(&address);
         if address != *from && !self.transport.upgrade().is_some_and(has_room) {
-            return Sender::None;
+            return RealSender::None;
         }
-        let actor = self.remote(&address, path);
-        Sender::Remote { path: actor.path.clone(), handle: Arc::new(actor) }
+        RealSender::Remote(Arc::new(self.remote(&address, path)))
     }
 }
 

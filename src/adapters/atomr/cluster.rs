@@ -304,7 +304,7 @@ impl ClusterBuilder {
         Self { check: Some(Box::new(check)), ..self }
     }
 
-    /// The same as [`Cluster::actors`]. Expose actors here if other nodes send to them as soon as this node joins.
+    /// The same as [`Cluster::actors`]. Expose actors here, or within 3 s after the node has joined, because their messages wait only so long.
     pub fn actors(&self) -> &RemoteActors {
         &self.actors
     }
@@ -332,6 +332,7 @@ impl ClusterBuilder {
         }
         node.on_tell_sink(sink.map_or_else(|| (&actors).into(), |sink| actors.beside(sink)))?;
         node.set_gossip_receiver(Box::new(inbox))?;
+        actors.on_joining();
 
         let (address, incarnation) = (node.address().clone(), node.incarnation());
         let own = Record { id: process_id(&node), address, incarnation, roles, lease };
@@ -347,6 +348,7 @@ impl ClusterBuilder {
             membership: Membership::new(tenure.clock.now(), own, Voters::new(strategy)),
             admission: Admission::new(check),
             transport: node.clone(),
+            actors: actors.clone(),
             listing: Listing::default(),
             updates,
             tenure: Arc::clone(&tenure),

@@ -19,7 +19,7 @@ use crate::connection::link_tasks::LinkTasks;
 use crate::error::AssociationError;
 use crate::peer::caller_link::CallerLink;
 use crate::peer::outbound::TellLane;
-use crate::telemetry::event::Event;
+use crate::telemetry::event::{Event, LostReason};
 use crate::util::standby::cover;
 use crate::wire::address::Incarnation;
 use crate::wire::control::Instance;
@@ -172,7 +172,7 @@ impl<B: Backend> Driver<B> {
         self.peer.changed.notify_waiters();
         let peer = self.peer.address.clone();
         self.node.emit(Event::PeerQuarantined { peer, incarnation });
-        self.drop_tells(TellLane::quarantine);
+        self.drop_all(TellLane::quarantine, LostReason::Quarantined);
         if self.up && self.active.is_none() {
             // The peer had closed the link as replaced by another one, which would be refused now.
             self.say_down(AssociationError::Quarantined);
@@ -203,6 +203,7 @@ impl<B: Backend> Driver<B> {
     /// Starts a writer for each lane that has something to send and no writer.
     pub(super) fn attach_writers(&mut self) {
         let Some(active) = &mut self.active else { return };
+        self.peer.release_held();
         for (n, lane) in (0..).zip(self.peer.lanes.iter()).filter(|(_, lane)| lane.needs_writer()) {
             // No position to resume from: `activate` has attached all lanes that had unacknowledged tells.
             active.write_tells(n, lane.attach(None));
@@ -222,6 +223,9 @@ impl<B: Backend> Driver<B> {
         self.peer.status().end_link();
         if let Some(active) = self.active.take() {
             self.end_active(link, active, &reason);
+        }
+        if reason == AssociationError::Goodbye {
+            self.drop_tells(TellLane::lose_deferred);
         }
         self.report_end(reason);
         // Now and not at the next tick, because tells do not expire while a lane has a writer.

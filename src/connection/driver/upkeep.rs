@@ -17,7 +17,7 @@ use crate::peer::PeerCore;
 use crate::peer::outbound::TellLane;
 use crate::peer::resumption::DriverHistory;
 use crate::peer::status::Eviction;
-use crate::telemetry::event::Event;
+use crate::telemetry::event::{Event, LostReason};
 use crate::telemetry::stats::{Lost, PeerState};
 use crate::util::standby::time::{Interval, timeout_at};
 use crate::wire::lane::Lane;
@@ -92,10 +92,8 @@ impl<B: Backend> Driver<B> {
     /// Reports lanes that are stuck now, or are not any more.
     pub(super) fn note_stuck(&mut self, now: Instant) {
         let path = self.active.as_ref().map(|active| &active.health);
-        let position = |lane: &TellLane| {
-            let (acked, next, _) = lane.positions();
-            Position { acked, pending: next - acked }
-        };
+        let position =
+            |lane: &TellLane| Position { acked: lane.positions().0, pending: lane.pending() };
         let positions = self.peer.lanes.iter().map(position);
         for change in self.stuck.note(now.into_std(), path, positions) {
             self.report_stuck(now, change);
@@ -124,7 +122,16 @@ impl<B: Backend> Driver<B> {
     /// Gives up tells and gossip that have waited for `retention`, if there is no connection to send them over.
     pub(super) fn expire(&mut self, now: std::time::Instant) {
         let retention = self.node.config.retention;
-        self.drop_tells(|lane| lane.expire(now, retention));
+        // While there is a connection, a lane without a writer may still have tells in mailboxes.
+        if self.active.is_none() {
+            self.drop_tells(|lane| lane.expire(now, retention));
+            if self.peer.lanes[0].is_away_for(now, retention)
+                && let Some(before) = now.checked_sub(retention)
+            {
+                let held = self.peer.lose_held(LostReason::Expired, Some(before.into()));
+                self.report_lost(Vec::from_iter(held.map(|loss| (0, loss))));
+            }
+        }
         self.peer.gossip.expire(now.into(), retention);
     }
 
@@ -241,7 +248,7 @@ impl<B: Backend> Driver<B> {
         let mut at = Instant::now();
         self.peer.gossip.expire(at, Duration::ZERO);
         if eviction == Eviction::WithTells {
-            self.drop_tells(TellLane::expire_all);
+            self.drop_all(TellLane::expire_all, LostReason::Expired);
             at += LOSSES_SHOWN;
         }
         self.evicted = self.evicted.max(Some(at));
@@ -333,7 +340,7 @@ impl<B: Backend> Drop for Driver<B> {
         self.peer.inbound.end();
         self.feed(Input::Shutdown);
         self.peer.gossip.abandon();
-        self.drop_tells(TellLane::abandon);
+        self.drop_all(TellLane::abandon, LostReason::ShutDown);
         self.report_failed_tells();
         self.note_stuck(Instant::now());
         self.note_status();

@@ -29,7 +29,7 @@ pub(super) async fn write_control<L: BackendLink>(
     };
     let _ = shared.control_open.set(());
     let inbound = &shared.peer.inbound;
-    let mut said = Said::default();
+    let mut said = Said::new(shared.inbound_epoch);
     // The versions of this node's context and of the peer's that were last named.
     let (mut announced, mut confirmed) = (0, 0);
     let mut tick = Interval::new(SIGN_OF_LIFE);
@@ -37,8 +37,8 @@ pub(super) async fn write_control<L: BackendLink>(
     let mut wrote = true;
     // Tells that came over an earlier connection may not have been acknowledged yet.
     inbound.ack_soon();
-    // These may be about waits that have ended long ago.
-    shared.peer.probes.lock().clear();
+    // These may be about waits that have ended long ago, or about an earlier process of the peer.
+    shared.peer.notices.lock().clear();
     let reason = loop {
         let sign = tokio::select! {
             biased;
@@ -63,8 +63,7 @@ pub(super) async fn write_control<L: BackendLink>(
         let mut news = said.acknowledge(inbound, sign);
         // The others are no sign of life.
         wrote |= !news.is_empty();
-        let probes = std::mem::take(&mut *shared.peer.probes.lock());
-        news.extend(probes.into_iter().map(Control::Probe));
+        news.append(&mut shared.peer.notices.lock());
         let is_current = !shared.replaced.initialized();
         if is_current && shared.peer.required_context() > announced {
             let context = &shared.peer.node.context;
@@ -83,6 +82,10 @@ pub(super) async fn write_control<L: BackendLink>(
     // An error: the link has ended without a goodbye.
     let Ok(reason) = reason else { return Ok(()) };
     let last = said.acknowledge(inbound, false).into_iter().chain([Control::Goodbye { reason }]);
+    // The peer reads a replaced connection only for its goodbye, so the present one has to repeat this.
+    if shared.replaced.initialized() {
+        inbound.ack_soon();
+    }
     writer.write(encode(last)?).await?;
     writer.finish().await
 }

@@ -52,9 +52,11 @@ impl DeadLetter<'_> {
     /// use [`is_retryable`](Self::is_retryable).
     ///
     /// That is true if the tell was never sent. It is also true if the reason is [`LostReason::HandlerFailed`], because such a
-    /// tell becomes a dead letter only if the peer had no handler for it, could not decode it, or refused it.
+    /// tell becomes a dead letter only if the peer had no handler for it, could not decode it, or refused it. The exception has the
+    /// cause [`Failed`](CallError::Failed): an atomr actor has stopped, and may have taken the message.
     pub fn is_unhandled(&self) -> bool {
-        !self.sent || self.reason == LostReason::HandlerFailed
+        let is_interrupted = matches!(self.cause, Some(CallError::Failed(_)));
+        !self.sent || (self.reason == LostReason::HandlerFailed && !is_interrupted)
     }
 
     /// Whether the tell may be sent again: it has never left this node, because the peer was unreachable or has restarted. A

@@ -7,7 +7,8 @@ use std::task::Poll;
 
 use crate::error::{Cycle, FlushError, SendError};
 use crate::peer::deadlock::{self, Goal};
-use crate::peer::outbound::{LostTell, Receipt};
+use crate::peer::inbound::activity::TellId;
+use crate::peer::outbound::{LostTell, Receipt, TellLane};
 use crate::peer::{Peer, PeerCore};
 use crate::util::tasks::consume_budget;
 use crate::wire::frame::RemoteTellRef;
@@ -16,6 +17,14 @@ use crate::wire::frame::RemoteTellRef;
 pub(crate) enum Unconfirmed {
     Lost(LostTell),
     Cycle(Cycle),
+}
+
+/// How far a message to an actor has to get.
+#[derive(Clone, Copy)]
+enum Depth {
+    /// Enough for a caller for which that actor may be waiting.
+    Mailbox,
+    Actor,
 }
 
 impl Peer {
@@ -28,6 +37,9 @@ impl Peer {
     ///
     /// While the peer is disconnected, a flush waits until the tells expire after `retention`. If the peer is connected and its
     /// handler is stuck, the wait has no time limit. Add a timeout if that matters.
+    ///
+    /// A message to an atomr actor counts as handled when the actor has finished it. But a flush in an actor or in a tell handler
+    /// is only certain to wait until it is in the mailbox, because that actor may be waiting for the caller.
     ///
     /// # In a tell handler
     /// A tell is acknowledged when its handler returns, so handlers that flush to each other would deadlock. The nodes detect
@@ -53,7 +65,9 @@ impl Peer {
     pub async fn flush(&self) -> Result<(), FlushError> {
         let core = &*self.0;
         let reported = core.reported_losses.load(Ordering::Acquire);
-        self.settled().await.map_err(|cycle| FlushError::Cycle { cycle })?;
+        let is_handler = TellId::current().is_some() || core.node.public().actor_tasks.has_caller();
+        let depth = if is_handler { Depth::Mailbox } else { Depth::Actor };
+        self.settled_to(depth).await.map_err(|cycle| FlushError::Cycle { cycle })?;
         // No `await` follows, so a cancelled flush has reported nothing.
         let lost = core.losses();
         core.reported_losses.fetch_max(lost, Ordering::AcqRel);
@@ -65,20 +79,48 @@ impl Peer {
 
     /// Waits until every tell accepted so far is acknowledged or lost. Leaves the losses for a flush to report.
     pub(crate) async fn settled(&self) -> Result<(), Cycle> {
-        let until: Vec<_> = self.0.lanes.iter().map(|lane| lane.positions().1).collect();
+        self.settled_to(Depth::Actor).await
+    }
+
+    async fn settled_to(&self, depth: Depth) -> Result<(), Cycle> {
+        let (lanes, outboxes) = (&self.0.lanes, &self.0.outboxes);
+        let ends = || Vec::from_iter(lanes.iter().map(|lane| lane.positions().1));
+        let held_end = outboxes.lock().end();
+        let is_holding = || outboxes.lock().holds_before(held_end);
+        if is_holding() {
+            let released = pin!(async {
+                loop {
+                    let released = outboxes.released.notified();
+                    if !is_holding() {
+                        break;
+                    }
+                    released.await;
+                }
+            });
+            self.unless_cycle(released, || Goal::Flush(ends())).await?;
+        }
+        let until = ends();
         consume_budget().await;
+        let has_reached = |depth, lane: &TellLane, end| match depth {
+            Depth::Mailbox => lane.acknowledged() >= end,
+            Depth::Actor => lane.positions().0 >= end,
+        };
         let acknowledged = pin!(async {
-            for (lane, &until) in self.0.lanes.iter().zip(&until) {
+            for (lane, &end) in lanes.iter().zip(&until) {
                 loop {
                     let progress = lane.progress.notified();
-                    if lane.positions().0 >= until {
+                    if has_reached(depth, lane, end) {
                         break;
                     }
                     progress.await;
                 }
             }
         });
-        self.unless_cycle(acknowledged, || Goal::Flush(until.clone())).await
+        let settled = self.unless_cycle(acknowledged, || Goal::Flush(until.clone())).await;
+        // If only actors hold it up, the cycle has shown that the caller is one too.
+        let mut ends = lanes.iter().zip(&until);
+        let is_in_mailboxes = ends.all(|(lane, end)| has_reached(Depth::Mailbox, lane, *end));
+        if is_in_mailboxes { Ok(()) } else { settled }
     }
 
     /// Sends a tell. The future waits until it is acknowledged or lost, and leaves a loss for a flush to report too.
@@ -127,8 +169,7 @@ impl PeerCore {
     /// How many tells a later flush must report if this record is forgotten now. Pending ones are lost with it.
     pub(crate) fn unreported(&self) -> u64 {
         let reported = self.reported_losses.load(Ordering::Acquire);
-        let lanes = self.lanes.iter().map(|lane| lane.positions());
-        let lost: u64 = lanes.map(|(acked, next, lost)| lost + next - acked).sum();
-        self.inherited_losses + lost - reported
+        let held = self.outboxes.lock().held().frames;
+        self.losses() + held + self.lanes.iter().map(TellLane::pending).sum::<u64>() - reported
     }
 }

@@ -10,14 +10,14 @@ use tokio::time::Instant;
 
 use super::received::Received;
 use crate::error::CallError;
-use crate::messaging::sink::{RemoteMessageSink, Undelivered};
+use crate::messaging::sink::{Arrival, Obstacle, RemoteMessageSink, Undelivered};
 use crate::payload::context::{CallContext, NodeContext};
 use crate::peer::Peer;
 use crate::peer::inbound::Taken;
 use crate::peer::inbound::activity::Activity;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::{PANICKED, Pass};
-use crate::util::tasks::TURN;
+use crate::util::tasks::{BoxFuture, TURN};
 use crate::util::text::escape_truncated;
 use crate::wire::call::Refusal;
 use crate::wire::frame::{PREFIX, RemoteTellRef, TellDecoder, next_frame};
@@ -60,6 +60,14 @@ pub(super) enum Scope {
     /// All up to the next message of a topic.
     Raw,
     While(Box<dyn Fn(&RemoteTellRef<'_>) -> bool + Send + Sync>),
+}
+
+/// What follows after a sink has had a few tells.
+pub(super) enum Then {
+    GoOn,
+    /// It takes the next tell only after this.
+    Wait(BoxFuture<'static, ()>),
+    Stop,
 }
 
 impl HandOver {
@@ -278,31 +286,39 @@ impl HandOver {
         self.failures.push(Failure::from(&error));
     }
 
-    /// Passes the next few tells to a sink, which borrows them. Returns whether there may be more for it.
-    pub(super) fn pass_few(&mut self, sink: &dyn RemoteMessageSink) -> bool {
+    /// Passes the next few tells to a sink, which borrows them.
+    pub(super) fn pass_few(&mut self, sink: &dyn RemoteMessageSink) -> Then {
         if self.locate().is_none() {
-            return false;
+            return Then::Stop;
         }
         let piece = self.taken.run.pieces[0].clone();
         let mut decoder = TellDecoder::default();
         let more = catch_unwind(AssertUnwindSafe(|| {
             for _ in 0..FEW {
-                let Some(frame) = next_frame(&mut &piece[self.at..]) else { return true };
+                let Some(frame) = next_frame(&mut &piece[self.at..]) else { return Then::GoOn };
                 if self.from.0.inbound.is_over() || !self.is_in_scope(frame) {
-                    return false;
+                    return Then::Stop;
                 }
-                let Ok(tell) = decoder.decode(frame) else { return false };
+                let Ok(tell) = decoder.decode(frame) else { return Then::Stop };
                 self.len = PREFIX + frame.len();
                 self.at += self.len;
-                match sink.deliver_or_return(self.from.address(), tell) {
+                let arrival = Arrival { peer: &self.from.0, tells: &self.taken };
+                match sink.deliver_or_return(arrival, tell) {
                     Ok(()) => {
                         self.taken.handled(std::mem::take(&mut self.len));
                         self.passed += 1;
                     }
-                    Err(undelivered) => self.undelivered(undelivered),
+                    Err(Undelivered(Obstacle::Refused(refusal, text))) => {
+                        self.refused(refusal, text)
+                    }
+                    Err(Undelivered(Obstacle::NotYet(wait))) => {
+                        self.put_back();
+                        self.compact();
+                        return Then::Wait(wait);
+                    }
                 }
             }
-            true
+            Then::GoOn
         }));
         if more.is_err() {
             // Only this tell fails. The next call goes on after it.
@@ -311,10 +327,10 @@ impl HandOver {
             self.passed += 1;
         }
         self.taken.publish();
-        more.unwrap_or(true)
+        more.unwrap_or(Then::GoOn)
     }
 
-    fn undelivered(&mut self, Undelivered { refusal, text }: Undelivered) {
+    fn refused(&mut self, refusal: Refusal, text: String) {
         if refusal != Refusal::Failed {
             self.taken.return_next(refusal, &text.chars().take(MAX_REASON).collect::<String>());
         }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::hand_over::HandOver;
+use super::hand_over::{HandOver, Then};
 use super::received::{Fate, Received, Tells, Unread};
 use super::threads::Threads;
 use crate::error::CallError;
@@ -39,7 +39,7 @@ pub(crate) struct Handler {
 /// Handles the tells that a [`HandOver`] yields.
 enum Take {
     InTask(Box<TakeInTask>),
-    OnThread(Threads, Arc<dyn Fn(&mut HandOver) + Send + Sync>),
+    OnThread(Threads, Arc<dyn Fn(&mut HandOver) -> Then + Send + Sync>),
 }
 
 type TakeInTask = dyn Fn(&mut HandOver) -> BoxFuture<'_, ()> + Send + Sync;
@@ -55,7 +55,7 @@ impl Handler {
     fn on_thread(
         name: &'static str,
         threads: Threads,
-        take: impl Fn(&mut HandOver) + Send + Sync + 'static,
+        take: impl Fn(&mut HandOver) -> Then + Send + Sync + 'static,
     ) -> Self {
         Self {
             take: Take::OnThread(threads, Arc::new(take)),
@@ -70,15 +70,18 @@ impl Handler {
     pub(super) async fn take(&self, held: &mut Option<HandOver>) {
         match (&self.take, held.as_mut()) {
             (Take::InTask(take), Some(tells)) => take(tells).await,
-            (Take::OnThread(threads, take), _) => {
+            (Take::OnThread(threads, take), _) => loop {
                 let (take, Some(mut tells)) = (Arc::clone(take), held.take()) else { return };
                 tells.compact();
                 let work = move || {
-                    HANDLING.sync_scope(tells.activity(), || take(&mut tells));
-                    tells
+                    let then = HANDLING.sync_scope(tells.activity(), || take(&mut tells));
+                    (tells, then)
                 };
-                *held = Box::pin(threads.run(work)).await;
-            }
+                let Some((tells, then)) = Box::pin(threads.run(work)).await else { return };
+                *held = Some(tells);
+                let Then::Wait(wait) = then else { return };
+                wait.await;
+            },
             (_, None) => {}
         }
     }
@@ -163,6 +166,7 @@ impl Handler {
                 let outcome = catch_unwind(AssertUnwindSafe(|| handler(tell).error()));
                 tells.handled(outcome.unwrap_or_else(|_| Some(PANICKED.into())));
             }
+            Then::Stop
         })
     }
 
@@ -173,13 +177,24 @@ impl Handler {
         threads: Option<Threads>,
     ) -> Self {
         if let Some(threads) = threads {
-            return Self::on_thread(name, threads, move |tells| while tells.pass_few(&*sink) {});
+            return Self::on_thread(name, threads, move |tells| {
+                loop {
+                    match tells.pass_few(&*sink) {
+                        Then::GoOn => {}
+                        then => return then,
+                    }
+                }
+            });
         }
         Self::in_task(name, move |tells| {
             let sink = Arc::clone(&sink);
             Box::pin(async move {
-                while tells.pass_few(&*sink) {
-                    tells.pause().await;
+                loop {
+                    match tells.pass_few(&*sink) {
+                        Then::GoOn => tells.pause().await,
+                        Then::Wait(wait) => wait.await,
+                        Then::Stop => return,
+                    }
                 }
             })
         })

@@ -4,19 +4,14 @@ use bytes::BytesMut;
 
 use crate::error::{CallError, SendError};
 use crate::peer::Peer;
-use crate::peer::outbound::{Loss, Receipt};
+use crate::peer::outbound::Loss;
 use crate::telemetry::event::LostReason;
-use crate::telemetry::stats::Lost;
 use crate::wire::frame::{self, RemoteTellRef};
 
 impl Peer {
-    /// Sends a tell even if the budgets are used up. Sets `receipt` when the tell is acknowledged or lost.
-    pub(crate) fn send_over_budget(
-        &self,
-        tell: &RemoteTellRef<'_>,
-        receipt: Option<&Receipt>,
-    ) -> Result<(), SendError<()>> {
-        let pushed = self.0.lanes.push(tell, |lane, routed| lane.push_over_budget(routed, receipt));
+    /// Sends a tell even if the budgets are used up.
+    pub(crate) fn send_over_budget(&self, tell: &RemoteTellRef<'_>) -> Result<(), SendError<()>> {
+        let pushed = self.0.lanes.push(tell, |lane, routed| lane.push_over_budget(routed, None));
         self.0.pushed(pushed, ())
     }
 
@@ -24,11 +19,7 @@ impl Peer {
     pub(crate) fn report_unqueued(&self, tell: &RemoteTellRef<'_>, loss: Loss) {
         let routed = self.0.lanes.route(tell);
         routed.tell_lane().count_unqueued(&loss);
-        let mut status = self.0.status();
-        status.note_failed_tells(routed.lane, loss.reason, Lost { frames: 1, bytes: loss.bytes });
-        status.returned.push(loss);
-        drop(status);
-        self.0.wake.notify_one();
+        self.0.report_later(routed.lane, loss);
     }
 }
 
@@ -42,12 +33,7 @@ pub(crate) fn unqueued(tell: &RemoteTellRef<'_>, reason: LostReason, cause: Call
         }
     }
     let bytes = frame.len() as u64;
-    Loss {
-        frames: 1,
-        bytes,
-        reason,
-        cause: Some(cause.into()),
-        sent: 0,
-        chunks: vec![frame.freeze()],
-    }
+    // An actor of this node may have taken it.
+    let sent = matches!(cause, CallError::Failed(_)).into();
+    Loss { frames: 1, bytes, reason, cause: Some(cause.into()), sent, chunks: vec![frame.freeze()] }
 }

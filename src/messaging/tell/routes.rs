@@ -19,7 +19,7 @@ use crate::wire::typed::{is_topic, is_typed};
 
 /// For so long after `on_tell` or the first route, a tell without a handler waits, because other modules may still be starting. Later
 /// it fails, or it would block the other routes of its lane for ever.
-const STARTING: Duration = Duration::from_secs(3);
+pub(crate) const STARTING: Duration = Duration::from_secs(3);
 
 /// A node's handlers for tells.
 pub(crate) struct Routes {

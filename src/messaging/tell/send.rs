@@ -6,7 +6,7 @@ use crate::backend::BackendLink;
 use crate::error::{AssociationError, SendError};
 use crate::peer::deadlock::Goal;
 use crate::peer::negotiated_link::NegotiatedLink;
-use crate::peer::outbound::{Attached, Pushed, Refused, Wake};
+use crate::peer::outbound::{Attached, Claim, Pushed, Refused, Routed, Wake};
 use crate::peer::shared::refusal;
 use crate::peer::{Peer, PeerCore};
 use crate::util::tasks::{use_budget, wait_for_budget};
@@ -81,25 +81,31 @@ impl Peer {
     /// The slow path, after [`PeerCore::tell_if_ready`].
     pub(crate) async fn wait_and_tell<T: Tell>(&self, tell: T) -> Result<(), SendError<T>> {
         let parts = tell.as_tell();
-        let (pinned, len) = (self.0.lanes.pin(&parts), parts.encoded_len());
-        let (routed, lane) = (&pinned.routed, pinned.routed.tell_lane());
+        let pinned = self.0.lanes.pin(&parts);
+        let sent = self.wait_and_push(&pinned.routed, &pinned.routed).await;
+        drop(pinned);
+        sent.map_err(|error| error.with_message(tell))
+    }
+
+    /// Waits for capacity in the lane of `routed`, which must be pinned, and pushes `tell` there.
+    pub(super) async fn wait_and_push(
+        &self,
+        routed: &Routed<'_>,
+        tell: &impl Claim,
+    ) -> Result<(), SendError<()>> {
+        let (lane, len) = (routed.tell_lane(), tell.tell().encoded_len());
         let goal = || Goal::Capacity(routed.lane);
-        let waited = self.unless_cycle(pin!(lane.push_when_ready(routed, len)), goal).await;
-        let pushed = match waited {
+        let pushed = match self.unless_cycle(pin!(lane.push_when_ready(tell, len)), goal).await {
             Ok(pushed) => pushed,
             // Most waits are for the limit on unsent bytes, with budget to spare.
-            Err(cycle) => match lane.push(routed, len) {
-                Err(Refused::Full(_)) => {
-                    drop(pinned);
-                    return Err(SendError::Cycle { message: tell, cycle });
-                }
+            Err(cycle) => match lane.push(tell, len) {
+                Err(Refused::Full(_)) => return Err(SendError::Cycle { message: (), cycle }),
                 pushed => pushed,
             },
         };
-        drop(pinned);
         // The tell is sent, so a wait here would not be cancel-safe.
         use_budget(pushed.as_ref().map_or(1, |pushed| pushed.units));
-        self.0.pushed(pushed, tell)
+        self.0.pushed(pushed, ())
     }
 }
 
@@ -113,7 +119,7 @@ impl PeerCore {
         // If another thread outdates the choice of the lane, the slow path chooses again.
         let routed = self.lanes.route(tell);
         let pushed = routed.tell_lane().push_if_ready(&routed, tell.encoded_len());
-        let Ok(Pushed { wake, units }) = pushed else {
+        let Ok(Pushed { wake, units, .. }) = pushed else {
             return false;
         };
         if wake == Wake::Driver {

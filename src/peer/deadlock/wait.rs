@@ -7,14 +7,12 @@ use std::time::Duration;
 use tokio::task;
 use tokio::time::Instant;
 
+use crate::node_state::actor_tasks::ActorTasks;
 use crate::peer::PeerCore;
 use crate::peer::inbound::activity::{Activity, MadeIn, TellId};
 use crate::peer::outbound::{TellLane, TellLanes};
-use crate::wire::control::Probe;
-use crate::wire::lane::Lane;
-
-/// So many probes may wait for a peer's control lane. Further ones are dropped, and their waits repeat them.
-const MAX_QUEUED: usize = 256;
+use crate::wire::control::{Control, Probe};
+use crate::wire::lane::{Lane, TargetHash};
 
 pub(super) struct Wait {
     peer: Arc<PeerCore>,
@@ -26,7 +24,11 @@ pub(super) struct Wait {
 
 impl Wait {
     pub(super) fn new(peer: Arc<PeerCore>, holder: Holder, goal: Goal) -> Self {
-        Self { progress: (goal.progress(&peer.lanes), Instant::now()), peer, holder, goal }
+        Self { progress: (goal.progress(&peer), Instant::now()), peer, holder, goal }
+    }
+
+    pub(super) fn is_active(&self, reader: Option<Caller>) -> bool {
+        self.holder.is_active(reader, &self.peer.node.public().actor_tasks)
     }
 
     pub(super) fn is_certain(&self) -> bool {
@@ -34,7 +36,7 @@ impl Wait {
     }
 
     pub(super) fn stalled_for(&mut self) -> Duration {
-        let progress = self.goal.progress(&self.peer.lanes);
+        let progress = self.goal.progress(&self.peer);
         if progress != self.progress.0 {
             self.progress = (progress, Instant::now());
         }
@@ -49,12 +51,7 @@ impl Wait {
         probe.path.truncate(Probe::MAX_PATH);
         let awaited = self.goal.awaited(&self.peer.lanes);
         probe.lanes = awaited.map(|(n, _, until)| (Lane::Tell(n), until)).collect();
-        let mut probes = self.peer.probes.lock();
-        if probes.len() < MAX_QUEUED {
-            probes.push(probe);
-        }
-        drop(probes);
-        self.peer.inbound.ack_soon();
+        self.peer.send_notice(Control::Probe(probe));
     }
 }
 
@@ -64,6 +61,9 @@ pub(crate) enum Goal {
     Flush(Vec<u64>),
     /// Capacity in this lane.
     Capacity(u8),
+    /// Room in the mailbox of this actor.
+    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
+    Window(TargetHash),
 }
 
 impl Goal {
@@ -71,6 +71,7 @@ impl Goal {
     fn awaited<'a>(&self, lanes: &'a TellLanes) -> impl Iterator<Item = (u8, &'a TellLane, u64)> {
         let mut ends = match self {
             Self::Flush(until) => until.clone(),
+            Self::Window(_) => lanes.iter().map(|lane| lane.positions().1).collect(),
             Self::Capacity(own) => {
                 // An empty lane waits for a budget that other lanes have used up.
                 let needs_all = lanes[usize::from(*own)].is_settled();
@@ -92,14 +93,15 @@ impl Goal {
     }
 
     /// A number that changes while the goal may still be reached in spite of a stalled handler.
-    fn progress(&self, lanes: &TellLanes) -> u64 {
+    fn progress(&self, peer: &PeerCore) -> u64 {
         let sent_and_acked = |(_, lane, _): (_, &TellLane, _)| {
             let stats = lane.stats();
             stats.accepted_frames - stats.queued_frames + stats.acknowledged_frames
         };
         match self {
             Self::Flush(_) => 0,
-            Self::Capacity(_) => self.awaited(lanes).map(sent_and_acked).sum(),
+            Self::Capacity(_) => self.awaited(&peer.lanes).map(sent_and_acked).sum(),
+            Self::Window(target) => peer.outboxes.lock().progress(*target),
         }
     }
 }
@@ -112,29 +114,38 @@ pub(super) enum Holder {
     Spawned(TellId),
     /// It reads the tell channel, so every lane may wait for it.
     Reader(Caller),
+    /// It may be an actor, so the tells in mailboxes may wait for it.
+    Actor(task::Id),
 }
 
 impl Holder {
     /// `None` if the caller has nothing to do with a handler.
-    pub(super) fn of_caller(handle: &MadeIn, reader: Option<Caller>) -> Option<Self> {
+    pub(super) fn of_caller(
+        handle: &MadeIn,
+        reader: Option<Caller>,
+        actors: &ActorTasks,
+    ) -> Option<Self> {
         TellId::current()
             .map(Self::Handler)
             .or_else(|| reader.filter(|reader| *reader == Caller::current()).map(Self::Reader))
             .or_else(|| handle.0.clone().filter(TellId::is_unfinished).map(Self::Spawned))
+            .or_else(|| task::try_id().filter(|id| actors.may_have(*id)).map(Self::Actor))
     }
 
-    /// Whether it may still hold up any lane.
-    pub(super) fn is_active(&self, reader: Option<Caller>) -> bool {
+    /// Whether it may still hold up any lane or mailbox.
+    fn is_active(&self, reader: Option<Caller>, actors: &ActorTasks) -> bool {
         match self {
             Self::Handler(tell) | Self::Spawned(tell) => tell.is_unfinished(),
             Self::Reader(caller) => reader == Some(*caller),
+            Self::Actor(id) => actors.may_have(*id),
         }
     }
 
     pub(super) fn holds(&self, lane: &Arc<Activity>, reader: Option<Caller>) -> bool {
         match self {
             Self::Handler(tell) | Self::Spawned(tell) => tell.occupies(lane),
-            Self::Reader(_) => self.is_active(reader),
+            Self::Reader(caller) => reader == Some(*caller),
+            Self::Actor(_) => false,
         }
     }
 }

@@ -8,6 +8,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Fault;
 use super::activity::Activity;
+use super::deferred::DeferredTells;
 use crate::telemetry::stats::{Lost, ReceivedStats};
 use crate::util::sync::Mutex;
 use crate::wire::call::Refusal;
@@ -53,12 +54,13 @@ struct Progress {
     /// Tells that the handler has failed on, or that could not be decoded. Locked while `next` passes such a tell, so
     /// that both are read together.
     failed: Mutex<Failures>,
+    deferred: Arc<DeferredTells>,
 }
 
 impl Default for Progress {
     fn default() -> Self {
-        let (activity, targets, next, failed) = Default::default();
-        Self { turn: Arc::new(Semaphore::new(1)), activity, targets, next, failed }
+        let (activity, targets, next, failed, deferred) = Default::default();
+        Self { turn: Arc::new(Semaphore::new(1)), activity, targets, next, failed, deferred }
     }
 }
 
@@ -170,6 +172,11 @@ impl InboundLane {
         new
     }
 
+    /// Those of the present instance.
+    pub(super) fn deferred(&self) -> Arc<DeferredTells> {
+        Arc::clone(&self.state.lock().progress.deferred)
+    }
+
     pub(super) fn busy_before(&self, until: u64) -> Option<Arc<Activity>> {
         let state = self.state.lock();
         let behind = state.progress.next.load(Ordering::Acquire) < until;
@@ -275,6 +282,11 @@ pub(crate) struct Taken {
 impl Taken {
     pub(crate) fn activity(&self) -> Arc<Activity> {
         Arc::clone(&self.progress.activity)
+    }
+
+    /// The sequence number of the next frame, and where to defer it.
+    pub(crate) fn next_deferred(&self) -> (u64, &Arc<DeferredTells>) {
+        (self.next, &self.progress.deferred)
     }
 
     /// The handler may keep the run for long.

@@ -18,6 +18,9 @@ use crate::wire::frame;
 #[path = "lane/push.rs"]
 mod push;
 
+#[path = "lane/deferred.rs"]
+mod deferred;
+
 /// The sending side of one tell lane.
 #[derive(Debug)]
 pub(crate) struct TellLane {
@@ -198,12 +201,16 @@ impl TellLane {
     /// Gives up tells that were accepted at least `age` ago, if there has been no writer for as long.
     pub(crate) fn expire(&self, now: Instant, age: Duration) -> Option<Loss> {
         let q = self.queue.lock();
-        let away = q.away_since.is_none_or(|at| now.saturating_duration_since(at) >= age);
-        if q.writer != Writer::None || !away {
+        if q.writer != Writer::None || !q.is_away_for(now, age) {
             return None;
         }
         let before = q.accepted_before(now, age);
         self.lose(before, LostReason::Expired, q)
+    }
+
+    /// Whether the last connection has ended at least `age` ago.
+    pub(crate) fn is_away_for(&self, now: Instant, age: Duration) -> bool {
+        self.queue.lock().is_away_for(now, age)
     }
 
     /// Gives up all tells, however young. The lane must have no writer.
@@ -239,17 +246,25 @@ impl TellLane {
         self.lose(next, LostReason::ShutDown, q)
     }
 
-    /// The first unacknowledged sequence number, the next one to be given out, and how many frames were lost so
-    /// far.
+    /// The first pending sequence number, the next one to be given out, and how many frames were lost so far.
     pub(crate) fn positions(&self) -> (u64, u64, u64) {
         let q = self.queue.lock();
-        (q.acked, q.next, q.totals.lost.iter().map(|lost| lost.frames).sum())
+        (q.first_pending(), q.next, q.totals.lost.iter().map(|lost| lost.frames).sum())
+    }
+
+    /// The tells before this number are handled, lost, or in a mailbox.
+    pub(crate) fn acknowledged(&self) -> u64 {
+        self.queue.lock().acked
+    }
+
+    pub(crate) fn pending(&self) -> u64 {
+        let q = self.queue.lock();
+        q.next - q.acked + q.deferred.total().frames
     }
 
     /// Whether every accepted tell was acknowledged or reported lost.
     pub(crate) fn is_settled(&self) -> bool {
-        let q = self.queue.lock();
-        q.acked == q.next
+        self.pending() == 0
     }
 
     #[inline]
@@ -330,8 +345,11 @@ impl TellLane {
 
     /// Gives back the grants that the lane no longer needs, and wakes the senders that wait for the lane.
     fn freed(&self, mut queue: MutexGuard<'_, Queue>) {
-        let Queue { acked, next, pace, memory, held, .. } = &mut *queue;
+        let Queue { acked, next, pace, memory, held, deferred, deferred_memory, .. } = &mut *queue;
         memory.shrink(*held);
+        let deferred_bytes = deferred.total().bytes as usize;
+        deferred_memory.shrink(deferred_bytes);
+        deferred_memory.grow(deferred_bytes, None, &self.shared.memory);
         pace.update(*acked, *next);
         self.handled.fetch_max(pace.handled(*acked), Ordering::AcqRel);
         let needed = queue.held.saturating_sub(CHUNK).next_multiple_of(CHUNK);

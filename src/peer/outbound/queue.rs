@@ -6,9 +6,11 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 
 use super::chunk::Chunk;
+use super::deferred::Deferred;
 use super::pace::Pace;
 use super::receipts::Receipts;
 use super::{CHUNK, Loss, SMALL};
+use crate::node_state::memory::QueueMemory;
 use crate::telemetry::event::LostReason;
 use crate::telemetry::stats::{LaneStats, Lost, Pairs};
 use crate::wire::address::Incarnation;
@@ -59,7 +61,9 @@ pub(super) struct Queue {
     pub(super) held: usize,
     /// How many bytes the shared budgets have granted. The lane's own [`CHUNK`] comes on top.
     pub(super) granted: usize,
-    pub(super) memory: super::memory::QueueMemory,
+    pub(super) memory: QueueMemory,
+    pub(super) deferred: Deferred,
+    pub(super) deferred_memory: QueueMemory,
     /// Times, each with the value of `next` at that time. They tell how old the pending tells are.
     pub(super) marks: VecDeque<(Instant, u64)>,
     pub(super) writer: Writer,
@@ -171,7 +175,17 @@ impl Queue {
     /// The frames from the oldest pending tell on, or some of them.
     pub(super) fn oldest_frames(&mut self) -> Option<Bytes> {
         self.seal();
-        Some(self.chunks.front()?.bytes.clone())
+        let deferred = self.deferred.first().map(|(_, frame)| frame);
+        deferred.or(self.chunks.front().map(|chunk| &chunk.bytes)).cloned()
+    }
+
+    pub(super) fn is_away_for(&self, now: Instant, age: Duration) -> bool {
+        self.away_since.is_none_or(|at| now.saturating_duration_since(at) >= age)
+    }
+
+    /// The sequence number of the oldest pending tell, or else of the next one.
+    pub(super) fn first_pending(&self) -> u64 {
+        self.deferred.first().map_or(self.acked, |(number, _)| number)
     }
 
     /// How many bytes the writer has not taken yet.
@@ -191,6 +205,7 @@ impl Queue {
         let taken = self.chunks.partition_point(|chunk| chunk.first < self.sent);
         let in_flight_bytes: usize =
             self.chunks.range(..taken).map(|chunk| chunk.bytes.len()).sum();
+        let deferred = self.deferred.total();
         LaneStats {
             accepted_frames: self.next - self.first + self.totals.unqueued_frames,
             accepted_bytes: self.totals.accepted_bytes,
@@ -199,8 +214,8 @@ impl Queue {
             lost: self.totals.lost,
             queued_frames: self.next - self.sent,
             queued_bytes: (self.held - in_flight_bytes) as u64,
-            in_flight_frames: self.sent - self.acked,
-            in_flight_bytes: in_flight_bytes as u64,
+            in_flight_frames: self.sent - self.acked + deferred.frames,
+            in_flight_bytes: in_flight_bytes as u64 + deferred.bytes,
             refused_full: self.totals.refused_full,
             resent_frames: self.totals.resent,
             // The driver knows these two.
@@ -209,12 +224,16 @@ impl Queue {
         }
     }
 
-    /// Gives up the frames before `next`.
+    /// Gives up the deferred frames, and the others before `next`.
     pub(super) fn lose(&mut self, next: u64, reason: LostReason) -> Option<Loss> {
         let sent = self.sent.min(next).saturating_sub(self.acked);
         self.receipts.settle(next, Err(reason), self.sent);
         let mut chunks = Vec::new();
+        let deferred = self.deferred.take_kept(|frame| chunks.push(frame));
         let (frames, bytes) = self.take_before(next, |gone, _| chunks.push(gone.bytes));
+        self.deferred.pass(next);
+        let (frames, bytes) = (frames + deferred.frames, bytes + deferred.bytes);
+        let sent = sent + deferred.frames;
         let lost = &mut self.totals.lost[reason as usize];
         lost.frames += frames;
         lost.bytes += bytes;
@@ -327,21 +346,25 @@ impl Queue {
         }
     }
 
-    /// Notes that all frames before `next` are acknowledged. Returns how many of them are newly so, and their
-    /// bytes.
+    /// Notes that all frames before `next` are acknowledged. Returns how many of them are newly so and not deferred, and
+    /// their bytes.
     pub(super) fn acknowledge(&mut self, next: u64) -> (u64, u64) {
         self.pace.confirmed = self.pace.confirmed.max(next);
         let mut overtaken = std::mem::take(&mut self.overtaken);
         let mut returned = std::mem::take(&mut self.returned);
         let has_writer = self.writer != Writer::None;
-        let done = self.take_before(next, |gone, was_taken| {
+        let mut deferred = std::mem::take(&mut self.deferred);
+        let before = deferred.total();
+        let (frames, bytes) = self.take_before(next, |gone, was_taken| {
             returned.on_ack(&gone);
+            deferred.on_ack(&gone);
             if has_writer && !was_taken {
                 overtaken.push_back(gone);
             }
         });
-        (self.overtaken, self.returned) = (overtaken, returned);
-        done
+        let after = deferred.total();
+        (self.overtaken, self.returned, self.deferred) = (overtaken, returned, deferred);
+        (frames - (after.frames - before.frames), bytes - (after.bytes - before.bytes))
     }
 
     /// Removes all frames before `next`. Passes each chunk to `keep`, and whether the writer has taken it.

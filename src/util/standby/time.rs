@@ -45,15 +45,19 @@ pub(crate) async fn wait_until(moment: Option<Instant>) {
 #[derive(Debug)]
 pub(crate) struct Elapsed;
 
-pub(crate) async fn timeout_at<F: Future>(
+pub(crate) fn timeout_at<F: Future>(
     deadline: Instant,
     work: F,
-) -> Result<F::Output, Elapsed> {
-    tokio::select! {
-        biased;
-        output = work => Ok(output),
-        // The work may use up the task's budget each time.
-        () = unconstrained(sleep_until(deadline)) => Err(Elapsed),
+) -> impl Future<Output = Result<F::Output, Elapsed>> {
+    // An async block holds several copies of a future that it is given, so nested timeouts would overflow the stack.
+    let work = Box::pin(work);
+    async move {
+        tokio::select! {
+            biased;
+            output = work => Ok(output),
+            // The work may use up the task's budget each time.
+            () = unconstrained(sleep_until(deadline)) => Err(Elapsed),
+        }
     }
 }
 

@@ -175,7 +175,7 @@ async fn reply_goes_to_the_remote_actor_that_a_local_sender_has_named() {
     let shard =
         a.spawn("shard", move |ctx, key: u32| actors.sender(ctx.sender()).unwrap().tell(key));
     let [(_, at_a), (_, mut at_b)] = [&a, &b].map(|node| node.inbox::<u32>("client"));
-    shard.tell_from(7, (&*a.handle::<u32>(1, "client")).into());
+    shard.tell_from(7, (&a.handle::<u32>(1, "client")).into());
     sleep(secs(1)).await;
     assert_eq!((at_a.len(), at_b.try_recv()), (0, Ok(7)));
 }

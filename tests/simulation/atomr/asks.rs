@@ -58,6 +58,8 @@ async fn third_node_replies_to_a_forwarded_ask() {
 #[tokio::test(start_paused = true)]
 async fn ask_fails_at_once_with_its_cause_on_any_node() {
     let (_simulation, nodes) = nodes::<2>(Link::new()).await;
+    // A node that has just started may still expose the actor.
+    sleep(secs(3)).await;
     let begin = Instant::now();
     for (host, node) in nodes.iter().enumerate() {
         node.spawn("drops", |_, reply: Question| drop(reply));

@@ -6,7 +6,7 @@
 //!
 //! * `world` starts nodes, and checks what must hold at every moment. `log` has what each node has published.
 //! * `cluster`, `founding`, `supervised`, `admission` and `daemons` have single scenarios of membership, and
-//!   `actors`, `asks` and `watches` those of actors.
+//!   `actors`, `asks`, `lifecycle`, `mailboxes` and `watches` those of actors.
 //! * `schedules` draws random scenarios, in which actors run a `workload`.
 
 mod actors;
@@ -15,7 +15,9 @@ mod asks;
 mod cluster;
 mod daemons;
 mod founding;
+mod lifecycle;
 mod log;
+mod mailboxes;
 mod schedules;
 mod supervised;
 mod watches;

@@ -1,4 +1,4 @@
-//! Actors that tell, ask, watch and stop while a schedule runs. Each message must be delivered once or reported lost.
+//! Actors that tell, ask, watch and stop while a schedule runs. Each message must be handled once or reported lost.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use atomr_core::prelude::{Actor, ActorRef, ActorSystem, Context, Props, async_tr
 use cluster_quic::atomr::{ActorHandle, RemoteActors, ReplyTo};
 use cluster_quic::fuzz_support::decode_typed;
 use kit::Random;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::actors::Watcher;
@@ -31,7 +31,8 @@ struct Ledger {
 #[derive(Debug, Default)]
 struct Fate {
     sender: usize,
-    deliveries: u32,
+    /// The processes whose actors have finished it, and when.
+    handled_by: Vec<(usize, Instant)>,
     dead_letters: u32,
     /// Whether a dead letter or an ask's error has said that it was not handled.
     is_unhandled: bool,
@@ -47,7 +48,7 @@ struct Watch {
 }
 
 thread_local! {
-    /// A seed runs on one thread, and a message's decoder has no other way to reach this.
+    /// A seed runs on one thread, and all its actors share this.
     static LEDGER: RefCell<Ledger> = RefCell::default();
 }
 
@@ -55,8 +56,7 @@ fn ledger<T>(work: impl FnOnce(&mut Ledger) -> T) -> T {
     LEDGER.with_borrow_mut(work)
 }
 
-/// Counts as delivered when it is decoded, because that puts it into a mailbox.
-#[derive(Debug, Clone, Copy, Serialize)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct Id(usize);
 
 impl Id {
@@ -68,20 +68,14 @@ impl Id {
     }
 }
 
-impl<'de> Deserialize<'de> for Id {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let id = usize::deserialize(deserializer)?;
-        ledger(|ledger| ledger.messages[id].deliveries += 1);
-        Ok(Self(id))
-    }
-}
-
 #[derive(Serialize, Deserialize)]
 struct Message {
     id: Id,
     /// The reply is this number.
     ask: Option<(usize, ReplyTo<usize>)>,
     forward_to: Option<ActorHandle<Message>>,
+    /// How long its handler takes, so that faults find messages in mailboxes.
+    work: Duration,
 }
 
 struct Worker(usize);
@@ -91,8 +85,17 @@ impl Actor for Worker {
     type Msg = Message;
 
     async fn handle(&mut self, _: &mut Context<Self>, message: Message) {
+        sleep(message.work).await;
+        ledger(|ledger| ledger.messages[message.id.0].handled_by.push((self.0, Instant::now())));
         match (message.ask, message.forward_to) {
-            (ask, Some(next)) => next.tell(Message { id: Id::new(self.0), ask, forward_to: None }),
+            (ask, Some(next)) => {
+                next.tell(Message {
+                    id: Id::new(self.0),
+                    ask,
+                    forward_to: None,
+                    work: Duration::ZERO,
+                });
+            }
             (Some((number, reply)), None) => reply.send(number),
             (None, None) => {}
         }
@@ -116,7 +119,7 @@ pub(super) fn start(world: &mut World, process: usize, hosts: usize) {
     ledger(|ledger| ledger.steady.push(steady));
     let hook = own.node.on_dead_letter(|letter| {
         if letter.tell.manifest == std::any::type_name::<Message>() {
-            /// Decoding a whole `Message` would count as a delivery.
+            /// The handles in a whole `Message` need a node.
             #[derive(Deserialize)]
             struct OnlyId {
                 id: usize,
@@ -162,6 +165,7 @@ impl Sender {
                     id: Id::new(process),
                     ask: None,
                     forward_to: None,
+                    work: self.random.millis(0, 1500),
                 }),
             }
             sleep(self.random.millis(1, 1000)).await;
@@ -179,7 +183,8 @@ impl Sender {
     fn ask(&mut self) {
         let id @ Id(number) = Id::new(self.process);
         let forward_to = self.random.chance(0.3).then(|| self.target().0);
-        let message = |reply| Message { id, ask: Some((number, reply)), forward_to };
+        let message =
+            |reply| Message { id, ask: Some((number, reply)), forward_to, work: Duration::ZERO };
         let ask = self.target().0.ask(message, ASK_TIMEOUT);
         if self.random.chance(0.1) {
             return;
@@ -193,7 +198,7 @@ impl Sender {
                 let fate = &mut ledger.messages[number];
                 fate.is_awaited = false;
                 match result {
-                    Ok(reply) => assert_eq!((reply, fate.deliveries), (number, 1)),
+                    Ok(reply) => assert_eq!((reply, fate.handled_by.len()), (number, 1)),
                     Err(error) => fate.is_unhandled |= error.is_unhandled(),
                 }
             });
@@ -225,9 +230,14 @@ pub(super) async fn check(world: &mut World, spared: usize) {
     let Ledger { messages, watches, .. } = &LEDGER.take();
     let is_running = |process: usize| world[process].ended.is_none();
     for fate in messages {
-        assert!(fate.deliveries <= 1 && fate.dead_letters <= 1 && !fate.is_awaited, "{fate:?}");
-        assert!(!fate.is_unhandled || fate.deliveries == 0, "{fate:?}");
-        assert!(fate.deliveries + fate.dead_letters > 0 || !is_running(fate.sender), "{fate:?}");
+        assert!(
+            fate.handled_by.len() <= 1 && fate.dead_letters <= 1 && !fate.is_awaited,
+            "{fate:?}"
+        );
+        assert!(!fate.is_unhandled || fate.handled_by.is_empty(), "{fate:?}");
+        // The actors of a process that has ended go on here, but would not in reality.
+        let is_handled = fate.handled_by.iter().any(|(by, at)| world[*by].is_alive_at(*at));
+        assert!(is_handled || fate.dead_letters > 0 || !is_running(fate.sender), "{fate:?}");
     }
     for watch in watches {
         assert!(
@@ -236,5 +246,5 @@ pub(super) async fn check(world: &mut World, spared: usize) {
             world.describe()
         );
     }
-    assert!(messages.iter().any(|fate| fate.deliveries == 1));
+    assert!(messages.iter().any(|fate| !fate.handled_by.is_empty()));
 }

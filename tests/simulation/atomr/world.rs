@@ -50,6 +50,8 @@ pub(super) struct Process {
     pub(super) tasks: JoinSet<()>,
     /// When it crashed or shut down.
     pub(super) ended: Option<Instant>,
+    /// When its shutdown has returned, or it has crashed.
+    gone: Option<Instant>,
     /// The end of its last suspend.
     wakes: Option<Instant>,
     engine: Option<Engine>,
@@ -68,6 +70,10 @@ impl Process {
     pub(super) fn daemon(&self) -> &Arc<ClusterDaemonHandle> {
         let Some(Engine::Daemon(daemon)) = &self.engine else { panic!("runs no daemon") };
         daemon
+    }
+
+    pub(super) fn is_alive_at(&self, at: Instant) -> bool {
+        self.gone.is_none_or(|gone| at <= gone)
     }
 
     pub(super) fn address(&self) -> AtomrAddress {
@@ -320,6 +326,7 @@ impl World {
             sink,
             tasks,
             ended: None,
+            gone: None,
             wakes: None,
             engine: Some(engine),
             log,
@@ -343,6 +350,7 @@ impl World {
     fn forget(&mut self, process: usize) {
         let process = &mut self.processes[process];
         process.ended.get_or_insert(Instant::now());
+        process.gone.get_or_insert(Instant::now());
         process.engine = None;
         process.tasks.abort_all();
     }

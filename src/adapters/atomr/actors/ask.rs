@@ -19,13 +19,15 @@ use tokio::time::sleep_until;
 use super::handle::{ActorHandle, is_decoding, receiver};
 use super::incoming::{no_receiver, undecodable};
 use super::remote::{RemoteActor, encode};
-use super::{ASK_PATH, Inner, NO_REPLY, REPLY};
+use super::{ASK_PATH, Inner, NO_REPLY, REPLY, WITHDRAWN_PATH};
 use crate::error::{AssociationError, CallError};
 use crate::messaging::sink::Undelivered;
 use crate::messaging::tell::flush::Unconfirmed;
 use crate::payload::cbor::Sender;
 use crate::payload::raw;
+use crate::peer::Peer;
 use crate::peer::outbound::Receipt;
+use crate::peer::outbound::outboxes::Trace;
 use crate::typed::topic::unconfirmed;
 use crate::util::sync::Mutex;
 use crate::util::tasks::{BoxFuture, after};
@@ -105,7 +107,7 @@ impl<R> ReplyTo<R> {
             let _ = self.actors.on_reply(&tell);
         } else if self.actors.transport.upgrade().is_some_and(|it| it.has_room_for(&self.ask.node))
         {
-            let _ = asker.peer().map(|peer| peer.send_over_budget(&tell, None));
+            let _ = asker.peer().map(|peer| peer.send_over_budget(&tell));
         }
     }
 }
@@ -189,7 +191,8 @@ impl<M: Serialize + Send + 'static> ActorHandle<M> {
     /// Sends the message that `message` makes from a [`ReplyTo`], and returns a future for the reply. It works inside and outside an
     /// actor. The node's tells must go to its [`RemoteActors`](super::RemoteActors), as they do in a [`Cluster`](crate::atomr::Cluster).
     ///
-    /// The message is sent before this returns, so it keeps its order among the caller's tells to the actor.
+    /// The message is sent before this returns, so it keeps its order among the caller's tells to the actor. If the future fails
+    /// while the message still waits on this node, the message is withdrawn, and reported as lost.
     ///
     /// # Errors
     /// The future fails at once in the first five cases, and otherwise after `timeout`. [`CallError::is_unhandled`] says whether
@@ -201,7 +204,7 @@ impl<M: Serialize + Send + 'static> ActorHandle<M> {
     /// | [`Encode`](CallError::Encode), [`TooLarge`](CallError::TooLarge), [`Decode`](CallError::Decode) | The message cannot be sent, or the reply cannot be read. |
     /// | [`Failed`](CallError::Failed) | The `ReplyTo` was dropped, for example because the actor stopped or panicked. Or the reply cannot be sent. |
     /// | [`ConnectionLost`](CallError::ConnectionLost), [`ShuttingDown`](CallError::ShuttingDown) | The actor's node has restarted, or this node is shutting down. |
-    /// | [`Unreachable`](CallError::Unreachable) | The actor's node was downed and removed, or has shut down after it got the message. After `timeout`: it cannot be reached. |
+    /// | [`Unreachable`](CallError::Unreachable) | The actor's node was removed from the cluster and cannot be reached, or has shut down after it got the message. After `timeout`: it cannot be reached. |
     /// | [`NotConnected`](CallError::NotConnected) | The message has waited for `retention`, as for the next process of a node that has shut down. |
     /// | [`DeadlinePassed`](CallError::DeadlinePassed) | No reply has come. |
     pub fn ask<R>(&self, message: impl FnOnce(ReplyTo<R>) -> M, timeout: Duration) -> Ask<R>
@@ -215,39 +218,77 @@ impl<M: Serialize + Send + 'static> ActorHandle<M> {
             AskId { node: node.address.clone(), process: node.incarnation, number: pending.number };
         let message = message(ReplyTo::new(id, Arc::clone(&self.actors)));
         let actor = Arc::clone(&self.actor);
-        let receipt = Receipt::default();
+        let trace = Arc::<Trace>::default();
         let as_ask = |payload| RemoteTellRef {
             sender_path: Some(ASK_PATH),
             ..actor.tell(type_name::<M>(), payload)
         };
         let payload = encode(&message);
         let sent = match &payload {
-            Ok(payload) => actor.send(&as_ask(payload), Some(&receipt)),
+            Ok(payload) => actor.send(&as_ask(payload), Some(&trace)),
             Err(error) => Err(actor.report_unencoded(&as_ask(&[]), error.clone())),
         };
+        let peer = actor.peer.get().filter(|_| actor.local.is_none()).cloned();
+        let removed_before = peer.as_ref().and_then(|peer| peer.0.status().removed);
         Ask(Box::pin(async move {
             sent?;
             // All of it, so that its entry lives as long as this future.
             let pending = &mut pending;
-            tokio::select! {
+            let failure = async {
+                let Some(peer) = &peer else { return std::future::pending().await };
+                tokio::select! {
+                    biased;
+                    error = failure(peer, &trace.receipt) => error,
+                    error = removal(peer, removed_before) => error,
+                }
+            };
+            let mut error = tokio::select! {
                 biased;
                 Ok(reply) = &mut pending.reply => {
                     let reply = reply.map_err(CallError::Failed)?;
-                    pending.actors.decode(Sender::SameType, &reply).map_err(CallError::Decode)
+                    return pending.actors.decode(Sender::SameType, &reply).map_err(CallError::Decode);
                 }
-                error = failure(&actor, &receipt) => Err(error),
-                _ = actor.node.closing() => Err(CallError::ConnectionLost(AssociationError::ShuttingDown)),
-                () = sleep_until(deadline) => Err(timed_out(&actor)),
+                error = failure => error,
+                _ = actor.node.closing() => {
+                    return Err(CallError::ConnectionLost(AssociationError::ShuttingDown));
+                }
+                () = sleep_until(deadline) => timed_out(&actor),
+            };
+            if peer.is_some_and(|peer| peer.withdraw(&trace, void))
+                && let CallError::Unreachable { sent, .. } = &mut error
+            {
+                *sent = false;
             }
+            Err(error)
         }))
     }
 }
 
+/// Marks the frame of an ask as withdrawn. It ends with the sender's path.
+fn void(frame: &mut [u8]) {
+    let sender = frame.len() - ASK_PATH.len();
+    frame[sender..].copy_from_slice(WITHDRAWN_PATH.as_bytes());
+}
+
+/// Waits until the cluster has removed the peer's process. One that has left may still work off its mailboxes, so it also has to be
+/// unreachable.
+async fn removal(peer: &Peer, removed_before: Option<Incarnation>) -> CallError {
+    loop {
+        let changed = peer.0.changed.notified();
+        {
+            let status = peer.0.status();
+            let is_removed =
+                status.removed != removed_before && status.removed == status.incarnation;
+            if is_removed && let Some(reason) = status.why_unreachable() {
+                return CallError::Unreachable { reason, sent: true };
+            }
+        }
+        changed.await;
+    }
+}
+
 /// Waits until the message is lost, or the process that has received it is gone.
-async fn failure(actor: &RemoteActor, receipt: &Receipt) -> CallError {
-    let Some(peer) = actor.peer.get().filter(|_| actor.local.is_none()) else {
-        return std::future::pending().await;
-    };
+async fn failure(peer: &Peer, receipt: &Receipt) -> CallError {
     let process = match receipt.wait().await {
         Ok(process) => *process,
         Err(lost) => {
@@ -275,7 +316,6 @@ async fn failure(actor: &RemoteActor, receipt: &Receipt) -> CallError {
 
 fn timed_out(actor: &RemoteActor) -> CallError {
     match actor.peer.get().and_then(|peer| peer.0.why_last_unreachable()) {
-        // A message that is still queued may yet be delivered.
         Some(reason) => CallError::Unreachable { reason, sent: true },
         None => CallError::DeadlinePassed,
     }

@@ -3,10 +3,9 @@
 use std::any::type_name;
 use std::fmt;
 use std::hash::{Hash, Hasher};
-use std::ops::Deref;
 use std::sync::Arc;
 
-use atomr_core::actor::ActorRef;
+use atomr_core::actor::{ActorPath, ActorRef, Sender as AtomrSender};
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::task::coop;
@@ -55,7 +54,7 @@ pub(super) fn receiver<E: Error>() -> Result<Arc<Inner>, E> {
 /// [`handle_of`](super::RemoteActors::handle_of). Put it into a message, and the receiver can tell, [ask](Self::ask) and
 /// [watch](super::RemoteActors::watch) that actor.
 ///
-/// It dereferences to an [`ActorRef`], which has `tell`, `tell_from` and `stop`. It names a path, so it also reaches a later actor
+/// It names a path, so it also reaches a later actor
 /// that is exposed there. It works in the same way for an actor of this node: messages are encoded, and lost ones are reported.
 ///
 /// ```
@@ -112,9 +111,10 @@ impl<M: Serialize + Send + 'static> ActorHandle<M> {
         split(path).map(|(address, path)| Self::new(actors, &address, path))
     }
 
-    /// Like `tell`, but applies backpressure, as [`Peer::tell_when_ready`](crate::Peer::tell_when_ready) does. So a flood to a
-    /// slow link stays within [`lane_budget`](crate::ConfigBuilder::lane_budget). It does not wait for a slow actor, because
-    /// atomr's mailboxes have no limit.
+    /// Like `tell`, but applies backpressure, as [`Peer::tell_when_ready`](crate::Peer::tell_when_ready) does. It waits for a slow link,
+    /// and while the actor has a backlog of about a quarter of [`lane_budget`](crate::ConfigBuilder::lane_budget) from this node.
+    ///
+    /// If actors wait for each other's mailboxes like this, they go on after 5 s without progress.
     ///
     /// Cancel-safe: if you drop the future before it completes, the message was not sent.
     ///
@@ -128,23 +128,91 @@ impl<M: Serialize + Send + 'static> ActorHandle<M> {
         let tell = self.actor.tell(type_name::<M>(), &payload);
         if self.actor.local.is_some() {
             coop::consume_budget().await;
+            if let Some(exposed) = self.actors.exposures.get(&self.actor.target) {
+                exposed.wait_for_window().await;
+            }
             let _reported = self.actor.send(&tell, None);
             return Ok(());
         }
         match self.actor.peer() {
-            Ok(peer) => {
-                peer.tell_when_ready(tell).await.map_err(|error| error.with_message(message))
-            }
+            Ok(peer) => peer
+                .send_to_mailbox_when_ready(&tell)
+                .await
+                .map_err(|error| error.with_message(message)),
             Err(error) => Err(no_peer(error, message)),
         }
     }
 }
 
-impl<M: Send + 'static> Deref for ActorHandle<M> {
-    type Target = ActorRef<M>;
+impl<M: Send + 'static> ActorHandle<M> {
+    /// Sends `message`. This never waits and never fails: a message that is lost is [reported](crate::ClusterTransport::on_dead_letter).
+    pub fn tell(&self, message: M) {
+        self.typed.tell(message);
+    }
 
-    fn deref(&self) -> &ActorRef<M> {
+    /// Like [`tell`](Self::tell), and names the actor that [gets replies](super::RemoteActors::sender).
+    pub fn tell_from(&self, message: M, sender: AtomrSender) {
+        self.typed.tell_from(message, sender);
+    }
+
+    /// Stops the actor. As in local atomr, this overtakes the messages that it has not taken yet.
+    pub fn stop(&self) {
+        self.typed.stop();
+    }
+
+    /// The actor's path, with the address of its node.
+    pub fn path(&self) -> &ActorPath {
+        self.typed.path()
+    }
+
+    /// The same actor, for code that takes an [`ActorRef`]. atomr's `ctx.watch` does nothing for it, so use
+    /// [`RemoteActors::watch`](super::RemoteActors::watch). That mistake does not compile with the handle itself:
+    ///
+    /// ```compile_fail,E0308
+    /// # use atomr_core::prelude::{Actor, Context};
+    /// fn watch<A: Actor>(ctx: &mut Context<A>, handle: cluster_quic::atomr::ActorHandle<u32>) {
+    ///     ctx.watch(&handle);
+    /// }
+    /// ```
+    pub fn actor_ref(&self) -> &ActorRef<M> {
         &self.typed
+    }
+}
+
+/// Names the actor as the sender in `tell_from`.
+impl<M: Send + 'static> From<&ActorHandle<M>> for AtomrSender {
+    fn from(handle: &ActorHandle<M>) -> Self {
+        handle.actor_ref().into()
+    }
+}
+
+/// What [`RemoteActors::watch`](super::RemoteActors::watch) takes: an [`ActorHandle`] or an [`ActorRef`].
+pub trait Watchable<M: Send + 'static> {
+    /// The actor to watch.
+    fn as_actor_ref(&self) -> &ActorRef<M>;
+}
+
+impl<M: Send + 'static> Watchable<M> for ActorHandle<M> {
+    fn as_actor_ref(&self) -> &ActorRef<M> {
+        &self.typed
+    }
+}
+
+impl<M: Send + 'static> Watchable<M> for ActorRef<M> {
+    fn as_actor_ref(&self) -> &ActorRef<M> {
+        self
+    }
+}
+
+impl<M: Send + 'static, T: Watchable<M>> Watchable<M> for &T {
+    fn as_actor_ref(&self) -> &ActorRef<M> {
+        T::as_actor_ref(self)
+    }
+}
+
+impl<M: Send + 'static, T: Watchable<M>> Watchable<M> for Arc<T> {
+    fn as_actor_ref(&self) -> &ActorRef<M> {
+        T::as_actor_ref(self)
     }
 }
 

@@ -3,12 +3,15 @@
 use std::any::{Any, type_name};
 use std::sync::Arc;
 
-use atomr_core::actor::{ActorRef, Sender, UntypedActorRef};
+use atomr_core::actor::{ActorRef, Context, UntypedActorRef};
 use serde::de::DeserializeOwned;
 
-use super::{Inner, NO_REPLY, REPLY, STOP, TERMINATED, UNWATCH, WATCH};
-use crate::messaging::sink::{RemoteMessageSink, Undelivered};
-use crate::payload::cbor;
+use super::exposure::Exposed;
+use super::mailbox::RealSender;
+use super::sweeper::Sentry;
+use super::{Inner, NO_REPLY, REPLY, STOP, TERMINATED, UNWATCH, WATCH, WITHDRAWN_PATH};
+use crate::messaging::sink::{Arrival, Obstacle, RemoteMessageSink, Undelivered};
+use crate::payload::{cbor, raw};
 use crate::wire::address::Address;
 use crate::wire::call::Refusal;
 use crate::wire::frame::RemoteTellRef;
@@ -21,19 +24,24 @@ pub(super) trait Target: Any + Send + Sync {
     fn deliver(
         &self,
         actors: &Inner,
+        exposed: &Arc<Exposed>,
         tell: &RemoteTellRef<'_>,
-        sender: Sender,
+        sender: RealSender,
+        arrival: Option<Arrival<'_>>,
     ) -> Result<(), Undelivered>;
     fn untyped(&self) -> UntypedActorRef;
     fn has_ended(&self) -> bool;
+    fn watch_from(&self, sentry: &mut Context<Sentry>);
 }
 
 impl<M: DeserializeOwned + Send + 'static> Target for ActorRef<M> {
     fn deliver(
         &self,
         actors: &Inner,
+        exposed: &Arc<Exposed>,
         tell: &RemoteTellRef<'_>,
-        sender: Sender,
+        sender: RealSender,
+        arrival: Option<Arrival<'_>>,
     ) -> Result<(), Undelivered> {
         let (path, expected, got) = (tell.target_path, type_name::<M>(), tell.manifest);
         let mismatch = || format!("the actor {path} expects `{expected}`, but received `{got}`");
@@ -45,7 +53,7 @@ impl<M: DeserializeOwned + Send + 'static> Target for ActorRef<M> {
             cbor::Sender::SameType => undecodable(format!("`{got}` cannot be decoded: {cause}")),
             cbor::Sender::Namesake => undecodable(format!("{}: {cause}", mismatch())),
         })?;
-        self.tell_from(message, sender);
+        exposed.enqueue(self, message, sender, tell, arrival);
         Ok(())
     }
 
@@ -55,6 +63,10 @@ impl<M: DeserializeOwned + Send + 'static> Target for ActorRef<M> {
 
     fn has_ended(&self) -> bool {
         self.is_terminated()
+    }
+
+    fn watch_from(&self, sentry: &mut Context<Sentry>) {
+        if self.is_terminated() { sentry.unwatch(self) } else { sentry.watch(self) }
     }
 }
 
@@ -71,7 +83,7 @@ fn compare_types(own: &str, manifest: &str) -> Option<cbor::Sender> {
 }
 
 pub(super) fn no_receiver(text: String) -> Undelivered {
-    Undelivered { refusal: Refusal::NoHandler, text }
+    Undelivered::new(Refusal::NoHandler, text)
 }
 
 fn not_exposed(path: &str) -> Undelivered {
@@ -79,7 +91,7 @@ fn not_exposed(path: &str) -> Undelivered {
 }
 
 pub(super) fn undecodable(text: String) -> Undelivered {
-    Undelivered { refusal: Refusal::Undecodable, text }
+    Undelivered::new(Refusal::Undecodable, text)
 }
 
 /// The node's sink: it passes tells to the exposed actors, and the rest to the application's own sink.
@@ -89,16 +101,16 @@ pub(super) struct Incoming {
 }
 
 impl RemoteMessageSink for Incoming {
-    fn deliver(&self, from: &Address, tell: RemoteTellRef<'_>) {
-        let _ = self.deliver_or_return(from, tell);
+    fn deliver(&self, _: &Address, _: RemoteTellRef<'_>) {
+        unreachable!("only the node has this sink, and it calls `deliver_or_return`")
     }
 
     fn deliver_or_return(
         &self,
-        from: &Address,
+        arrival: Arrival<'_>,
         tell: RemoteTellRef<'_>,
     ) -> Result<(), Undelivered> {
-        self.actors.receive(from, tell, self.others.as_deref())
+        self.actors.receive(Some(arrival), tell, self.others.as_deref())
     }
 }
 
@@ -109,35 +121,50 @@ pub(super) struct NoActorMessages {
 }
 
 impl RemoteMessageSink for NoActorMessages {
-    fn deliver(&self, from: &Address, tell: RemoteTellRef<'_>) {
-        let _ = self.deliver_or_return(from, tell);
+    fn deliver(&self, _: &Address, _: RemoteTellRef<'_>) {
+        unreachable!("only the node has this sink, and it calls `deliver_or_return`")
     }
 
     fn deliver_or_return(
         &self,
-        from: &Address,
+        arrival: Arrival<'_>,
         tell: RemoteTellRef<'_>,
     ) -> Result<(), Undelivered> {
         if self.actors.manifests.read().contains(tell.manifest) {
             return Err(not_exposed(tell.target_path));
         }
-        self.sink.deliver_or_return(from, tell)
+        self.sink.deliver_or_return(arrival, tell)
     }
 }
 
 impl Inner {
-    /// `others` gets the tells that are for no exposed actor.
+    /// Without an `arrival` the tell is from this node, and never has to wait. `others` gets the tells that are for no exposed actor.
     pub(super) fn receive(
         &self,
-        from: &Address,
+        arrival: Option<Arrival<'_>>,
         tell: RemoteTellRef<'_>,
         others: Option<&dyn RemoteMessageSink>,
     ) -> Result<(), Undelivered> {
+        let from = arrival.map_or(&self.own, |arrival| arrival.peer.public_address());
         let path = tell.target_path;
-        if tell.sender_path.is_some_and(|sender| sender.len() > MAX_PATH) {
-            return Err(undecodable("the sender's path is too long".into()));
+        match tell.sender_path {
+            Some(WITHDRAWN_PATH) => {
+                return Err(no_receiver("the ask has ended before it was sent".into()));
+            }
+            Some(sender) if sender.len() > MAX_PATH => {
+                return Err(undecodable("the sender's path is too long".into()));
+            }
+            _ => {}
         }
-        match (tell.manifest, tell.sender_path, self.exposed(path)) {
+        let exposed = self.exposures.get(path);
+        if exposed.is_none()
+            && arrival.is_some()
+            && is_for_actor(&tell, others.is_some())
+            && let Some(wait) = self.wait_for_actor(path)
+        {
+            return Err(Undelivered(Obstacle::NotYet(wait)));
+        }
+        match (tell.manifest, tell.sender_path, exposed) {
             (REPLY | NO_REPLY, ..) => self.on_reply(&tell)?,
             (STOP, _, exposed) => {
                 if let Some(exposed) = exposed {
@@ -150,19 +177,36 @@ impl Inner {
                     self.remote(from, watcher).notify(TERMINATED, path);
                 }
             }
-            (UNWATCH, Some(watcher), Some(exposed)) => {
-                self.remove_watcher(exposed.id, from, watcher)
+            (UNWATCH, Some(watcher), _) => {
+                for exposed in self.exposures.all_at(path) {
+                    self.remove_watcher(exposed.id, from, watcher);
+                }
             }
             (UNWATCH, ..) => {}
             (_, sender, Some(exposed)) => {
-                let sender = sender.map_or(Sender::None, |sender| self.sender(from, sender));
-                exposed.actor.deliver(self, &tell, sender)?;
+                if let Some(arrival) = arrival
+                    && let Some(wait) =
+                        exposed.wait_for_memory(&tell, &arrival.peer.memory.mailboxes)
+                {
+                    return Err(Undelivered(Obstacle::NotYet(wait)));
+                }
+                let sender = sender.map_or(RealSender::None, |sender| self.sender(from, sender));
+                exposed.actor.deliver(self, &exposed, &tell, sender, arrival)?;
             }
-            (_, _, None) => match others {
-                Some(others) => others.deliver_or_return(from, tell)?,
+            (_, _, None) => match others.zip(arrival) {
+                Some((others, arrival)) => others.deliver_or_return(arrival, tell)?,
                 None => return Err(not_exposed(path)),
             },
         }
         Ok(())
+    }
+}
+
+/// Whether `tell` needs an exposed actor. If the application `has_sink`, any tell may be for that, unless it looks like an actor's.
+fn is_for_actor(tell: &RemoteTellRef<'_>, has_sink: bool) -> bool {
+    match tell.manifest {
+        REPLY | NO_REPLY | TERMINATED | UNWATCH => false,
+        STOP | WATCH => true,
+        _ => !has_sink || (tell.target_path.starts_with("/user/") && raw::is_marked(tell.payload)),
     }
 }

@@ -10,14 +10,16 @@ use atomr_core::actor::{
 use bytes::BytesMut;
 use serde::Serialize;
 
-use super::{Inner, STOP, TERMINATED, UNWATCH, WATCH};
+use super::mailbox::{is_no_sender, without_token};
+use super::{Inner, REPLY, STOP, TERMINATED, UNWATCH, WATCH};
 use crate::error::{CallError, PeerError, SendError};
-use crate::messaging::sink::Undelivered;
+use crate::messaging::sink::{Obstacle, Undelivered};
 use crate::messaging::tell::infallible::unqueued;
 use crate::node_state::NodeState;
 use crate::payload::raw;
 use crate::peer::Peer;
-use crate::peer::outbound::{Loss, Receipt};
+use crate::peer::outbound::Loss;
+use crate::peer::outbound::outboxes::Trace;
 use crate::telemetry::event::{Event, LostReason};
 use crate::transport::{WeakTransport, no_peer};
 use crate::typed::topic::refusal;
@@ -34,7 +36,9 @@ use crate::wire::typed::MAX_PLAIN;
 /// Prefer [`RemoteActors::sender`](super::RemoteActors::sender), which also answers actors of this node.
 pub fn remote_sender<M: Serialize + Send + 'static>(sender: &Sender) -> Option<ActorRef<M>> {
     match sender {
-        Sender::Remote { handle, .. } => Some(typed(Arc::clone(handle))),
+        Sender::Remote { path, handle } if !is_no_sender(path) => {
+            Some(typed(without_token(handle)))
+        }
         _ => None,
     }
 }
@@ -101,21 +105,22 @@ impl RemoteActor {
         RemoteTellRef { target_path: &self.target, manifest, payload, sender_path: None }
     }
 
-    /// Sends a message, or reports it as lost and returns why. `receipt` is set later, unless the actor is on this node.
+    /// Sends a message, or reports it as lost and returns why. `trace` follows it, unless the actor is on this node.
     pub(super) fn send(
         &self,
         tell: &RemoteTellRef<'_>,
-        receipt: Option<&Receipt>,
+        trace: Option<&Arc<Trace>>,
     ) -> Result<(), CallError> {
         // Straight into the mailbox, which keeps the order with what is sent through the actor's own reference.
         if let Some(actors) = self.local.as_ref().and_then(Weak::upgrade) {
-            return actors.receive(&actors.own, *tell, None).map_err(
-                |Undelivered { refusal, text }| {
-                    self.report(tell, LostReason::HandlerFailed, CallError::refused(refusal, text))
-                },
-            );
+            return actors.receive(None, *tell, None).map_err(|Undelivered(obstacle)| {
+                let Obstacle::Refused(refusal, text) = obstacle else {
+                    unreachable!("a local message never waits")
+                };
+                self.report(tell, LostReason::HandlerFailed, CallError::refused(refusal, text))
+            });
         }
-        self.queue(tell, receipt).map_err(|error| match error {
+        self.queue(tell, trace).map_err(|error| match error {
             SendError::Quarantined(()) => {
                 self.report(tell, LostReason::Quarantined, refusal(&error))
             }
@@ -130,9 +135,14 @@ impl RemoteActor {
     fn queue(
         &self,
         tell: &RemoteTellRef<'_>,
-        receipt: Option<&Receipt>,
+        trace: Option<&Arc<Trace>>,
     ) -> Result<(), SendError<()>> {
-        self.peer().map_err(|error| no_peer(error, ()))?.send_over_budget(tell, receipt)
+        let peer = self.peer().map_err(|error| no_peer(error, ()))?;
+        match tell.manifest {
+            // These enter no mailbox, so they must not wait for one.
+            STOP | WATCH | UNWATCH | TERMINATED | REPLY => peer.send_over_budget(tell),
+            _ => peer.send_to_mailbox(tell, trace),
+        }
     }
 
     /// Reports a message as lost that has no payload because of `error`, and returns that as its cause.
@@ -144,7 +154,12 @@ impl RemoteActor {
         self.report(tell, LostReason::Unsendable, CallError::unsendable(error))
     }
 
-    fn report(&self, tell: &RemoteTellRef<'_>, reason: LostReason, cause: CallError) -> CallError {
+    pub(super) fn report(
+        &self,
+        tell: &RemoteTellRef<'_>,
+        reason: LostReason,
+        cause: CallError,
+    ) -> CallError {
         self.log_not_sent(tell.manifest, &cause);
         let loss = unqueued(tell, reason, cause.clone());
         match self.peer() {
@@ -168,7 +183,7 @@ impl RemoteActor {
     pub(super) fn notify(&self, manifest: &str, other: &str) {
         let tell = RemoteTellRef { sender_path: Some(other), ..self.tell(manifest, &[]) };
         if let Some(actors) = self.local.as_ref().and_then(Weak::upgrade) {
-            let _never_refused = actors.receive(&actors.own, tell, None);
+            let _never_refused = actors.receive(None, tell, None);
             return;
         }
         match self.queue(&tell, None) {
@@ -200,7 +215,7 @@ impl RemoteRef for RemoteActor {
                 FrameError::TooLarge { len, max: MAX_PLAIN }
             }
             _ => {
-                let sender = sender.as_ref().map(path_for_others);
+                let sender = sender.as_ref().filter(|it| !is_no_sender(it)).map(path_for_others);
                 let tell = RemoteTellRef {
                     sender_path: sender.as_deref(),
                     ..self.tell(&manifest, &payload)

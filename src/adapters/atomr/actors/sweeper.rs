@@ -1,14 +1,19 @@
-//! [`Sweeper`]: stops the sentries of actors whose end atomr did not report.
+//! [`Sweeper`]: notices that exposed actors have stopped.
 //!
-//! atomr drops a watch request that arrives after an actor was told to stop, and notifies no watcher if `pre_start` or
-//! `post_stop` panics. Then only polling shows that the actor has ended.
+//! Only polling finds them all. atomr drops a watch request that arrives after an actor was told to stop, notifies no watcher if
+//! `pre_start` or `post_stop` panics, and stops the watchers too when the system terminates. So atomr's own notice only makes the
+//! sweeper look sooner, for the actors that somebody watches.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use atomr_core::actor::{Actor, ActorPath, ActorRef, ActorSystem, Context, Props};
+use atomr_core::prelude::async_trait;
 use tokio::time::sleep;
 
-use super::Exposed;
+use super::Inner;
+use super::exposure::Exposed;
 use crate::util::sync::Mutex;
 
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
@@ -16,17 +21,36 @@ const MIN_INTERVAL: Duration = Duration::from_millis(50);
 /// Lengthens the interval with the number of actors, which bounds the share of CPU time.
 const INTERVAL_PER_ACTOR: Duration = Duration::from_micros(20);
 
-/// The actors whose sentries run, including those whose path another actor has taken. One task polls them while there
-/// are any.
+/// One task and one [`Sentry`] run while any actor is exposed.
 #[derive(Clone, Default)]
-pub(super) struct Sweeper(Arc<Mutex<Vec<Arc<Exposed>>>>);
+pub(super) struct Sweeper(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    actors: Vec<Arc<Exposed>>,
+    sentry: Option<ActorRef<Arc<Exposed>>>,
+}
 
 impl Sweeper {
-    pub(super) fn add(&self, exposed: Arc<Exposed>) {
-        let mut all = self.0.lock();
-        all.push(exposed);
-        if all.len() == 1 {
-            tokio::spawn(self.clone().run());
+    pub(super) fn add(&self, system: &ActorSystem, exposed: Arc<Exposed>) {
+        let exposed_by = exposed.exposed_by.clone();
+        let mut state = self.0.lock();
+        state.actors.push(exposed);
+        if state.actors.len() > 1 {
+            return;
+        }
+        drop(state);
+        // Without the lock, because atomr calls the application's observer. The list cannot become empty before the task runs.
+        let sentry = Sentry::start(system, exposed_by);
+        self.0.lock().sentry = sentry;
+        tokio::spawn(self.clone().run());
+    }
+
+    /// Has atomr report the end of this actor. If it has ended, the sentry stops waiting for a report that may never come.
+    pub(super) fn watch(&self, exposed: &Arc<Exposed>) {
+        let sentry = self.0.lock().sentry.clone();
+        if let Some(sentry) = sentry.filter(|sentry| !sentry.is_terminated()) {
+            sentry.tell(Arc::clone(exposed));
         }
     }
 
@@ -38,14 +62,52 @@ impl Sweeper {
 
     /// Returns how many actors are left.
     fn sweep(&self) -> u32 {
-        let mut all = self.0.lock();
-        all.retain(|exposed| {
-            let ended = exposed.actor.has_ended();
-            if ended {
-                exposed.sentry.stop();
+        let mut state = self.0.lock();
+        let ended = Vec::from_iter(state.actors.extract_if(.., |it| it.actor.has_ended()));
+        let left = state.actors.len();
+        if let Some(sentry) = state.sentry.take_if(|_| left == 0) {
+            sentry.stop();
+        }
+        drop(state);
+        for exposed in ended {
+            if exposed.retire() {
+                self.watch(&exposed);
             }
-            !ended && !exposed.sentry.is_terminated()
+        }
+        left.try_into().unwrap_or(u32::MAX)
+    }
+}
+
+/// An actor, because atomr tells only actors when an actor stops. It watches those that it is sent, and forgets those that have stopped.
+pub(super) struct Sentry {
+    /// A closure, because [`Inner`] in a field would make each of the actor's methods slow to compile.
+    sweep_path: Arc<dyn Fn(&str) + Send + Sync>,
+}
+
+impl Sentry {
+    fn start(system: &ActorSystem, exposed_by: Weak<Inner>) -> Option<ActorRef<Arc<Exposed>>> {
+        // An actor system may have several nodes.
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let name = format!("cluster-quic-sentry-{}", NEXT.fetch_add(1, Ordering::Relaxed));
+        let sweep_path = Arc::new(move |path: &str| {
+            let Some(actors) = exposed_by.upgrade() else { return };
+            let at_path = actors.exposures.all_at(path);
+            at_path.iter().filter(|it| it.actor.has_ended()).for_each(|it| _ = it.retire());
         });
-        all.len().try_into().unwrap_or(u32::MAX)
+        let new = move || Self { sweep_path: sweep_path.clone() };
+        system.actor_of(Props::create(new), &name).ok()
+    }
+}
+
+#[async_trait]
+impl Actor for Sentry {
+    type Msg = Arc<Exposed>;
+
+    async fn handle(&mut self, ctx: &mut Context<Self>, exposed: Arc<Exposed>) {
+        exposed.actor.watch_from(ctx);
+    }
+
+    async fn on_terminated(&mut self, _: &mut Context<Self>, path: &ActorPath) {
+        (self.sweep_path)(&path.to_string_without_address());
     }
 }

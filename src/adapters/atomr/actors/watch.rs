@@ -169,7 +169,7 @@ impl Inner {
         ended.into_iter().for_each(Watch::terminated);
     }
 
-    /// Treats a node as dead if it could not be reached for `idle_timeout`. Repeats a request to each other node, which keeps its
+    /// Treats a node as dead if it could not be reached for `idle_timeout`, unless it is a member. Repeats a request to each other node, which keeps its
     /// connection open or reopens it, so that its death is noticed. `pause`: how long this process was paused since the last check.
     pub(super) fn check_watched_nodes(&self, transport: &ClusterTransport, pause: Duration) {
         let mut ended = Vec::new();
@@ -182,7 +182,9 @@ impl Inner {
             let lost = lost_peer(transport, address);
             node.lost =
                 lost.as_ref().map(|_| node.lost.map_or_else(Instant::now, |since| since + pause));
-            if node.lost.is_some_and(|since| since.elapsed() >= self.node.config.idle_timeout) {
+            if node.lost.is_some_and(|since| since.elapsed() >= self.node.config.idle_timeout)
+                && !self.members.lock().contains(address)
+            {
                 ended.append(&mut node.take(|_| true));
                 continue;
             }

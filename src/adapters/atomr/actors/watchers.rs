@@ -1,11 +1,12 @@
 //! The watched side of death watch: which actors of other nodes watch the exposed actors.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::sentry::ExposureId;
-use super::{Exposed, Inner, TERMINATED};
+use super::exposure::{Exposed, ExposureId};
+use super::{Inner, TERMINATED};
 use crate::telemetry::stats::PeerState;
 use crate::transport::ClusterTransport;
 use crate::wire::address::{Address, Incarnation};
@@ -22,13 +23,13 @@ pub(super) struct WatchingNode {
 
 impl Inner {
     /// Returns `false` if the actor has stopped already.
-    pub(super) fn add_watcher(&self, actor: &Exposed, from: &Address, watcher: &str) -> bool {
+    pub(super) fn add_watcher(&self, actor: &Arc<Exposed>, from: &Address, watcher: &str) -> bool {
         self.start_monitor();
         let peer = self.transport.upgrade().and_then(|transport| transport.registry().get(from));
         let process = peer.and_then(|peer| peer.status().incarnation);
         let mut nodes = self.watchers.lock();
-        // Under the lock, so that either this or the sentry tells the watcher.
-        if actor.has_stopped() {
+        // Under the lock, so that either this or the sweeper tells the watcher.
+        if actor.is_retired() {
             return false;
         }
         let new = || WatchingNode { process, seen: Instant::now(), watchers: HashMap::new() };
@@ -37,7 +38,11 @@ impl Inner {
             *node = new();
         }
         node.seen = Instant::now();
-        node.watchers.entry(actor.id).or_default().insert(watcher.into());
+        let is_new = node.watchers.entry(actor.id).or_default().insert(watcher.into());
+        drop(nodes);
+        if is_new {
+            self.sweeper.watch(actor);
+        }
         true
     }
 

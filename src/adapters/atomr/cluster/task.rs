@@ -16,7 +16,7 @@ use super::listing::Listing;
 use super::progress::ProgressCheck;
 use super::protocol::{Census, Membership, Message, Obstacle, ProcessId, Record, Stage, Time};
 use super::{Removal, envelope};
-use crate::adapters::atomr::{notices, send_pdu};
+use crate::adapters::atomr::{RemoteActors, notices, send_pdu};
 use crate::error::AssociationError;
 use crate::messaging::sink::Gossip;
 use crate::telemetry::event::Event;
@@ -54,6 +54,7 @@ pub(super) struct Driver {
     pub(super) admission: Admission,
     /// Keeps the node alive until the membership has said farewell.
     pub(super) transport: ClusterTransport,
+    pub(super) actors: RemoteActors,
     pub(super) listing: Listing,
     pub(super) updates: mpsc::UnboundedSender<Update>,
     pub(super) tenure: Arc<Tenure>,
@@ -178,12 +179,27 @@ impl Driver {
             return;
         }
         log(&changes.events, &before, &self.listing);
+        self.inform_actors(&before);
         let _ = self.updates.send((self.listing.clone(), changes.events));
         for Record { address, incarnation, .. } in changes.downed {
             let Ok(peer) = self.transport.peer(&address) else { continue };
             // A lower one that this node has met may be a successor whose clock is behind.
             if peer.stats().incarnation.is_none_or(|met| met >= incarnation) {
                 peer.quarantine(incarnation);
+            }
+        }
+    }
+
+    fn inform_actors(&self, before: &Listing) {
+        let Listing { members, has_joined, removal, .. } = &self.listing;
+        match removal {
+            Some(_) => self.actors.on_members(std::iter::empty()),
+            None if *has_joined => self.actors.on_members(members.keys().cloned()),
+            None => {}
+        }
+        for (address, listed) in &before.members {
+            if members.get(address).is_none_or(|now| now.record.id != listed.record.id) {
+                self.actors.on_removed(address, listed.record.incarnation);
             }
         }
     }

@@ -5,12 +5,10 @@ use std::pin::pin;
 use bytes::BytesMut;
 use tokio::task::coop::unconstrained;
 
-#[cfg(feature = "atomr")]
-use super::super::Loss;
 use super::super::budget::Reservation;
 use super::super::queue::{Queue, Writer};
 use super::super::sync::AcquireError;
-use super::super::{AHEAD, CHUNK, Claim, Pushed, Receipt, Refused, SMALL, UNIT, Wake};
+use super::super::{AHEAD, CHUNK, Claim, Loss, Pushed, Receipt, Refused, SMALL, UNIT, Wake};
 use super::TellLane;
 use crate::error::BudgetScope;
 use crate::node_state::memory::{Charge, Class};
@@ -19,12 +17,20 @@ use crate::wire::frame::{self, PREFIX};
 /// What makes a lane refuse a tell as full.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Limits {
+    /// Nothing, and neither does a shutdown or a quarantine.
+    Accepted,
     /// Nothing.
     Ignored,
     /// A budget that is used up.
     Budgets,
     /// Also a writer that is [`AHEAD`] bytes behind.
     BudgetsAndWriter,
+}
+
+impl Limits {
+    fn has_budgets(self) -> bool {
+        matches!(self, Self::Budgets | Self::BudgetsAndWriter)
+    }
 }
 
 /// Never happens, because nobody closes these semaphores.
@@ -62,8 +68,22 @@ impl TellLane {
         self.try_push(tell, tell.tell().encoded_len(), Limits::Ignored, None, receipt)
     }
 
-    /// Counts tells as accepted and lost that such a caller could not queue.
+    /// Queues a tell that an outbox has accepted earlier.
+    pub(crate) fn push_accepted(
+        &self,
+        tell: &impl Claim,
+        receipt: Option<&Receipt>,
+    ) -> Result<Pushed, Refused> {
+        self.try_push(tell, tell.tell().encoded_len(), Limits::Accepted, None, receipt)
+    }
+
+    /// Fails if the lane refuses all tells.
     #[cfg(feature = "atomr")]
+    pub(crate) fn check_open(&self) -> Result<(), Refused> {
+        self.check_limits(&mut self.queue.lock(), 0, Limits::Ignored).map(drop)
+    }
+
+    /// Counts tells as accepted and lost that were never queued.
     pub(crate) fn count_unqueued(&self, loss: &Loss) {
         let totals = &mut self.queue.lock().totals;
         totals.unqueued_frames += loss.frames;
@@ -102,8 +122,7 @@ impl TellLane {
         }
         let q = &mut *queue;
         let missing = self.check_limits(q, len, limits)?;
-        let is_limited = limits != Limits::Ignored;
-        if q.held == 0 && q.memory.missing(len) > 0 && memory.is_none() && is_limited {
+        if q.held == 0 && q.memory.missing(len) > 0 && memory.is_none() && limits.has_budgets() {
             memory = self.shared.memory.try_reserve(Class::QueuedTell, len);
             if memory.is_none() {
                 q.totals.refused_full += 1;
@@ -128,6 +147,10 @@ impl TellLane {
         if let Some(receipt) = receipt {
             q.receipts.add(q.next, receipt);
         }
+        let number = q.next;
+        if let Some(ticket) = tell.ticket() {
+            q.deferred.add_ticket(number, ticket);
+        }
         match encoded {
             Some(frame) => q.append_large(frame),
             None => q.append(tell.tell(), frame_len, len),
@@ -148,13 +171,13 @@ impl TellLane {
                 Wake::Writer
             }
         };
-        Ok(Pushed { wake, units })
+        Ok(Pushed { number, wake, units })
     }
 
     /// Checks the lane's own limits for a frame of `len` bytes. Returns for how many bytes it needs grants.
     #[inline(always)]
     fn check_limits(&self, q: &mut Queue, len: usize, limits: Limits) -> Result<usize, Refused> {
-        if q.closed || q.quarantined {
+        if (q.closed || q.quarantined) && limits != Limits::Accepted {
             return Err(if q.closed { Refused::Closed } else { Refused::Quarantined });
         }
         if limits == Limits::BudgetsAndWriter && q.unsent() >= AHEAD {
@@ -163,7 +186,7 @@ impl TellLane {
         let held = q.held + len;
         let missing = held.saturating_sub(CHUNK + q.granted);
         let uncharged = q.memory.missing(held);
-        let scope = if limits == Limits::Ignored || q.held == 0 {
+        let scope = if !limits.has_budgets() || q.held == 0 {
             return Ok(missing);
         } else if held > self.budget {
             BudgetScope::Lane
@@ -191,7 +214,7 @@ impl TellLane {
         limits: Limits,
     ) -> Result<Option<Reservation<'_>>, Refused> {
         match self.shared.try_reserve(missing) {
-            Err(scope) if limits != Limits::Ignored => {
+            Err(scope) if limits.has_budgets() => {
                 q.totals.refused_full += 1;
                 Err(Refused::Full(scope))
             }

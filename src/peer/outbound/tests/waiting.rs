@@ -10,8 +10,8 @@ use shuttle::scheduler::{PctScheduler, RandomScheduler};
 use shuttle::{Config, MaxSteps, Runner};
 
 use super::super::{
-    Attached, CHUNK, CROWD, Cause, Claim, Load, Loss, Next, Pushed, Receipt, Refused, SMALL, UNIT,
-    Wake, queue,
+    Attached, CHUNK, CROWD, Cause, Claim, Load, Loss, Next, Pushed, Receipt, Refused, SMALL,
+    Ticket, UNIT, Wake, queue,
 };
 use super::numbers;
 use crate::wire::frame::RemoteTellRef;

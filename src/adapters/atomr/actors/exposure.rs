@@ -1,0 +1,112 @@
+//! The actors that other nodes can reach, by their path.
+
+use std::any::Any;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use atomr_core::actor::ActorRef;
+use serde::de::DeserializeOwned;
+
+use super::Inner;
+use super::incoming::Target;
+use super::mailbox::Mailbox;
+use crate::node_state::NodeState;
+use crate::util::sync::RwLock;
+
+/// Tells apart the actors that are exposed at one path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct ExposureId(u64);
+
+/// An actor that other nodes can reach.
+pub(super) struct Exposed {
+    pub(super) actor: Box<dyn Target>,
+    pub(super) id: ExposureId,
+    /// As in `/user/greeter`.
+    pub(super) path: String,
+    pub(super) mailbox: Mailbox,
+    pub(super) node: Arc<NodeState>,
+    pub(super) exposed_by: Weak<Inner>,
+    /// Set before its watchers are told.
+    is_retired: AtomicBool,
+}
+
+/// A path can have several actors, because a parent does not wait for its children when it stops, and its successor starts new ones.
+/// The one that was exposed last and still lives gets the messages.
+#[derive(Default)]
+pub(super) struct Exposures(RwLock<foldhash::HashMap<String, Vec<Arc<Exposed>>>>);
+
+impl Exposed {
+    pub(super) fn is_retired(&self) -> bool {
+        self.is_retired.load(Ordering::Acquire)
+    }
+
+    pub(super) fn typed<M: Send + 'static>(&self) -> Option<&ActorRef<M>> {
+        let actor: &dyn Any = &*self.actor;
+        actor.downcast_ref()
+    }
+
+    /// Withdraws an actor that has stopped, and tells its watchers. Returns `false` if that was done before.
+    pub(super) fn retire(&self) -> bool {
+        if self.is_retired.swap(true, Ordering::AcqRel) {
+            return false;
+        }
+        self.close_mailbox();
+        if let Some(actors) = self.exposed_by.upgrade() {
+            actors.startup.on_stopped(&self.path);
+            actors.exposures.remove(self);
+            actors.tell_watchers(self.id, &self.path);
+        }
+        true
+    }
+}
+
+impl Exposures {
+    /// Returns the new exposure. `None` if the actor has one already, or has stopped.
+    pub(super) fn add<M: DeserializeOwned + Send + 'static>(
+        &self,
+        exposed_by: &Inner,
+        actor: &ActorRef<M>,
+    ) -> Option<Arc<Exposed>> {
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+        let path = actor.path().to_string_without_address();
+        // Only the clones of one reference share the memory of their path.
+        let is_same = |other: &Arc<Exposed>| {
+            other.typed::<M>().is_some_and(|other| std::ptr::eq(other.path(), actor.path()))
+        };
+        let mut all = self.0.write();
+        if actor.is_terminated() || all.get(&path).is_some_and(|known| known.iter().any(is_same)) {
+            return None;
+        }
+        let exposed = Arc::new(Exposed {
+            actor: Box::new(actor.clone()),
+            id: ExposureId(NEXT_ID.fetch_add(1, Ordering::Relaxed)),
+            path: path.clone(),
+            mailbox: Mailbox::default(),
+            node: Arc::clone(&exposed_by.node),
+            exposed_by: exposed_by.this.clone(),
+            is_retired: AtomicBool::new(false),
+        });
+        all.entry(path).or_default().push(Arc::clone(&exposed));
+        Some(exposed)
+    }
+
+    /// The actor that gets the messages to `path`, or else one there that has stopped just now.
+    pub(super) fn get(&self, path: &str) -> Option<Arc<Exposed>> {
+        let all = self.0.read();
+        let (first, later) = all.get(path)?.split_first()?;
+        Some(Arc::clone(later.iter().rfind(|it| !it.actor.has_ended()).unwrap_or(first)))
+    }
+
+    pub(super) fn all_at(&self, path: &str) -> Vec<Arc<Exposed>> {
+        self.0.read().get(path).cloned().unwrap_or_default()
+    }
+
+    fn remove(&self, exposed: &Exposed) {
+        let mut all = self.0.write();
+        let Some(at_path) = all.get_mut(&exposed.path) else { return };
+        at_path.retain(|other| other.id != exposed.id);
+        if at_path.is_empty() {
+            all.remove(&exposed.path);
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Sends tells to actors, each within the [window](crate::peer::outbound::outboxes) of its mailbox.
+
+use std::mem::DropGuard;
+use std::pin::pin;
+use std::sync::Arc;
+
+use crate::error::SendError;
+use crate::peer::Peer;
+use crate::peer::deadlock::Goal;
+use crate::peer::outbound::outboxes::{Position, State, Trace};
+use crate::peer::outbound::{Refused, Ticket};
+use crate::peer::shared::refusal;
+use crate::peer::windows::Ticketed;
+use crate::util::tasks::{use_budget, wait_for_budget};
+use crate::wire::frame::RemoteTellRef;
+use crate::wire::lane::TargetHash;
+
+impl Peer {
+    /// Never waits, and ignores all budgets.
+    pub(crate) fn send_to_mailbox(
+        &self,
+        tell: &RemoteTellRef<'_>,
+        trace: Option<&Arc<Trace>>,
+    ) -> Result<(), SendError<()>> {
+        let (core, ticket) = (&*self.0, Ticket::of(tell));
+        let mut outboxes = core.outboxes.lock();
+        if !outboxes.try_issue(ticket) {
+            return self.hold(&mut outboxes, tell, trace).map_err(|refused| refusal(refused, ()));
+        }
+        drop(outboxes);
+        let receipt = trace.map(|trace| &trace.receipt);
+        let pushed = core
+            .push_ticketed(tell, ticket, trace, |lane, tell| lane.push_over_budget(tell, receipt));
+        pushed.map(drop).map_err(|refused| {
+            self.return_unused(ticket);
+            refusal(refused, ())
+        })
+    }
+
+    /// Waits for the mailbox's window, and then for the lane as [`tell_when_ready`](Self::tell_when_ready) does. Cancel-safe.
+    pub(crate) async fn send_to_mailbox_when_ready(
+        &self,
+        tell: &RemoteTellRef<'_>,
+    ) -> Result<(), SendError<()>> {
+        wait_for_budget().await;
+        let (core, ticket, len) = (&*self.0, Ticket::of(tell), tell.encoded_len());
+        let is_issued = core.outboxes.lock().try_issue(ticket);
+        if !is_issued && !Box::pin(self.wait_for_window(tell, ticket)).await? {
+            return Ok(());
+        }
+        let unused = DropGuard::new(ticket, |ticket| self.return_unused(ticket));
+        match core.push_ticketed(tell, ticket, None, |lane, tell| lane.push_if_ready(tell, len)) {
+            Ok(pushed) => use_budget(pushed.units),
+            Err(_) => {
+                let pinned = core.lanes.pin(tell);
+                let claim = Ticketed { routed: &pinned.routed, ticket };
+                Box::pin(self.wait_and_push(&pinned.routed, &claim)).await?;
+            }
+        }
+        DropGuard::dismiss(unused);
+        Ok(())
+    }
+
+    /// Returns `true` when `ticket` is issued, or `false` if it has put the tell into its outbox to end a deadlock.
+    async fn wait_for_window(
+        &self,
+        tell: &RemoteTellRef<'_>,
+        ticket: Ticket,
+    ) -> Result<bool, SendError<()>> {
+        let core = &*self.0;
+        let issued = pin!(async {
+            loop {
+                let changed = {
+                    let mut outboxes = core.outboxes.lock();
+                    core.lanes[0].check_open()?;
+                    if outboxes.try_issue(ticket) {
+                        return Ok(true);
+                    }
+                    outboxes.changed(ticket).notified_owned()
+                };
+                changed.await;
+            }
+        });
+        let goal = || Goal::Window(TargetHash::of(tell.target_path.as_bytes()));
+        let cycle = match self.unless_cycle(issued, goal).await {
+            Ok(issued) => return issued.map_err(|refused| refusal(refused, ())),
+            Err(cycle) => cycle,
+        };
+        let mut outboxes = core.outboxes.lock();
+        if outboxes.try_issue(ticket) {
+            return Ok(true);
+        }
+        if outboxes.held().bytes >= core.node.config.peer_budget as u64 {
+            return Err(SendError::Cycle { message: (), cycle });
+        }
+        self.hold(&mut outboxes, tell, None).map(|()| false).map_err(|refused| refusal(refused, ()))
+    }
+
+    fn hold(
+        &self,
+        outboxes: &mut State,
+        tell: &RemoteTellRef<'_>,
+        trace: Option<&Arc<Trace>>,
+    ) -> Result<(), Refused> {
+        // Under the outboxes' lock. The driver gives up the held messages after the lanes have begun to refuse.
+        self.0.lanes[0].check_open()?;
+        self.0.outboxes.hold(outboxes, tell, trace)
+    }
+
+    /// Other messages may have been held back for a ticket whose tell is not sent after all. The driver releases them.
+    fn return_unused(&self, ticket: Ticket) {
+        self.0.outboxes.lock().redeem(ticket);
+        self.0.wake.notify_one();
+    }
+
+    /// Takes a message back, unless it was sent. Returns whether it did. The message is then reported as lost.
+    ///
+    /// A lane cannot skip a sequence number. So there, `void` turns the frame into one of the same length that the peer returns.
+    pub(crate) fn withdraw(&self, trace: &Trace, void: fn(&mut [u8])) -> bool {
+        let core = &*self.0;
+        let mut outboxes = core.outboxes.lock();
+        let position = trace.position.lock().take();
+        match position {
+            None => false,
+            Some(Position::InLane { lane, number }) => {
+                core.lanes[usize::from(lane)].void(number, void)
+            }
+            Some(Position::Held { target, serial }) => {
+                let Some(loss) = core.outboxes.withdraw(&mut outboxes, target, serial) else {
+                    return false;
+                };
+                core.lanes[0].count_unqueued(&loss);
+                drop(outboxes);
+                core.report_later(0, loss);
+                true
+            }
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! Flow control for each of the peer's mailboxes.
+//!
+//! Only a *window* of messages to one actor may be in a lane or in its mailbox. Further ones are held back in the actor's *outbox*.
+//! So they neither fill the peer's memory, nor stand in a lane in front of replies and of messages to other actors.
+//!
+//! All outboxes of a peer share a budget, and a window is a part of what is free. So however many actors stall, the others keep a window.
+//!
+//! Lock order: the outboxes, and then a lane.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::deferred::Ticket;
+use super::receipts::LostTell;
+use super::{Loss, Receipt, Refused};
+use crate::node_state::memory::{Holder, QueueMemory};
+use crate::telemetry::event::LostReason;
+use crate::telemetry::stats::Lost;
+use crate::util::sync::{Mutex, MutexGuard};
+use crate::wire::frame::{self, PREFIX, RemoteTellRef, TellDecoder};
+use crate::wire::lane::TargetHash;
+
+/// What a message takes in a mailbox beyond its frame: atomr's envelope, and the record that observes it.
+const MAILBOX_OVERHEAD_BYTES: usize = 512;
+
+/// A window is the free part of the budget divided by this.
+const WINDOW_DIVISOR: usize = 8;
+
+pub(crate) const MIN_WINDOW_BYTES: usize = 32 * 1024;
+
+pub(crate) struct Outboxes {
+    state: Mutex<State>,
+    /// Notified when held messages have left.
+    pub(crate) released: Notify,
+    memory: Arc<Holder>,
+}
+
+#[derive(Default)]
+pub(crate) struct State {
+    budget: usize,
+    /// Only those that are in use.
+    by_target: foldhash::HashMap<TargetHash, Outbox>,
+    /// The sum of their `in_flight`.
+    in_flight: usize,
+    /// The oldest held message of each outbox, by its serial number.
+    oldest: BTreeSet<(u64, TargetHash)>,
+    /// The outboxes with held messages whose windows have opened.
+    opened: BTreeSet<TargetHash>,
+    next_serial: u64,
+    held: Lost,
+    charge: QueueMemory,
+}
+
+#[derive(Default)]
+struct Outbox {
+    /// The bytes of its tickets.
+    in_flight: usize,
+    /// How often tickets have come back.
+    progress: u64,
+    held: VecDeque<Held>,
+    /// For the senders that wait for its window.
+    changed: Option<Arc<Notify>>,
+}
+
+struct Held {
+    serial: u64,
+    since: Instant,
+    frame: Bytes,
+    trace: Option<Arc<Trace>>,
+}
+
+/// Follows a message whose sender may take it back.
+#[derive(Default)]
+pub(crate) struct Trace {
+    pub(crate) receipt: Receipt,
+    pub(crate) position: Mutex<Option<Position>>,
+}
+
+#[derive(Clone, Copy)]
+#[cfg_attr(not(feature = "atomr"), expect(dead_code))]
+pub(crate) enum Position {
+    Held { target: TargetHash, serial: u64 },
+    InLane { lane: u8, number: u64 },
+}
+
+pub(crate) fn bytes_in_mailbox(tell: &RemoteTellRef<'_>) -> usize {
+    tell.encoded_len() + MAILBOX_OVERHEAD_BYTES
+}
+
+impl Ticket {
+    pub(crate) fn of(tell: &RemoteTellRef<'_>) -> Self {
+        let target = TargetHash::of(tell.target_path.as_bytes());
+        Self { target, bytes: bytes_in_mailbox(tell) }
+    }
+}
+
+impl Outboxes {
+    pub(crate) fn new(budget: usize, memory: &Arc<Holder>) -> Self {
+        let state = Mutex::new(State { budget, ..State::default() });
+        Self { state, released: Notify::new(), memory: Arc::clone(memory) }
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+
+    /// Appends `tell` to its outbox.
+    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
+    pub(crate) fn hold(
+        &self,
+        state: &mut State,
+        tell: &RemoteTellRef<'_>,
+        trace: Option<&Arc<Trace>>,
+    ) -> Result<(), Refused> {
+        let len = frame::check_len(tell.encoded_len()).map_err(Refused::Frame)?;
+        let mut frame = BytesMut::with_capacity(PREFIX + len as usize);
+        frame::encode_tell(tell, len, &mut frame);
+        let (target, serial) = (Ticket::of(tell).target, state.next_serial);
+        state.next_serial += 1;
+        state.held.frames += 1;
+        state.held.bytes += frame.len() as u64;
+        state.charge.grow(state.held.bytes as usize, None, &self.memory);
+        if let Some(trace) = trace {
+            *trace.position.lock() = Some(Position::Held { target, serial });
+        }
+        let held = &mut state.by_target.entry(target).or_default().held;
+        if held.is_empty() {
+            state.oldest.insert((serial, target));
+        }
+        let (since, trace) = (Instant::now(), trace.cloned());
+        held.push_back(Held { serial, since, frame: frame.freeze(), trace });
+        Ok(())
+    }
+
+    /// Lets `push` take the held messages for which there is a window now, each with its ticket.
+    pub(crate) fn release(&self, push: impl Fn(&RemoteTellRef<'_>, Ticket, Option<&Arc<Trace>>)) {
+        let mut state = self.lock();
+        while let Some(target) = state.opened.pop_first() {
+            while state.has_window(target)
+                && let Some(Held { frame, trace, .. }) = state.remove(target, 0)
+            {
+                // This node has encoded it.
+                let Ok(tell) = TellDecoder::default().decode(&frame[PREFIX..]) else { continue };
+                push(&tell, state.issue(Ticket::of(&tell)), trace.as_ref());
+            }
+            state.tidy(target);
+            self.released.notify_waiters();
+        }
+    }
+
+    /// Gives up the messages that have been held since `before` or longer, and all if that is `None`. `count` runs under the lock,
+    /// so that a flush finds the messages either held or lost.
+    pub(crate) fn lose(
+        &self,
+        reason: LostReason,
+        before: Option<Instant>,
+        count: impl FnOnce(&Loss),
+    ) -> Option<Loss> {
+        let mut state = self.lock();
+        let mut lost = Vec::new();
+        while let Some(&(_, target)) = state.oldest.first()
+            && before.is_none_or(|before| state.by_target[&target].held[0].since <= before)
+        {
+            lost.extend(state.remove(target, 0));
+            state.tidy(target);
+        }
+        self.loss_of(lost, reason).inspect(count)
+    }
+
+    /// Gives up one held message.
+    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
+    pub(crate) fn withdraw(
+        &self,
+        state: &mut State,
+        target: TargetHash,
+        serial: u64,
+    ) -> Option<Loss> {
+        let held = &state.by_target.get(&target)?.held;
+        let index = held.binary_search_by_key(&serial, |held| held.serial).ok()?;
+        let withdrawn = state.remove(target, index)?;
+        state.tidy(target);
+        self.loss_of(vec![withdrawn], LostReason::Expired)
+    }
+
+    fn loss_of(&self, lost: Vec<Held>, reason: LostReason) -> Option<Loss> {
+        if lost.is_empty() {
+            return None;
+        }
+        self.released.notify_waiters();
+        for trace in lost.iter().flat_map(|held| &held.trace) {
+            let _ = trace.receipt.set(Err(LostTell { reason, cause: None, sent: false }));
+        }
+        let chunks = Vec::from_iter(lost.into_iter().map(|held| held.frame));
+        let bytes = chunks.iter().map(|frame| frame.len() as u64).sum();
+        Some(Loss { frames: chunks.len() as u64, bytes, reason, cause: None, sent: 0, chunks })
+    }
+}
+
+impl State {
+    pub(crate) fn held(&self) -> Lost {
+        self.held
+    }
+
+    /// The serial number that the next held message gets.
+    pub(crate) fn end(&self) -> u64 {
+        self.next_serial
+    }
+
+    pub(crate) fn holds_before(&self, end: u64) -> bool {
+        self.oldest.first().is_some_and(|(serial, _)| *serial < end)
+    }
+
+    /// A number that changes when the target settles messages.
+    pub(crate) fn progress(&self, target: TargetHash) -> u64 {
+        self.by_target.get(&target).map_or(0, |outbox| outbox.progress)
+    }
+
+    /// Counts `ticket` as in flight, if its message may go to a lane at once.
+    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
+    pub(crate) fn try_issue(&mut self, ticket: Ticket) -> bool {
+        let window = self.window();
+        let outbox = self.by_target.entry(ticket.target).or_default();
+        let is_open = outbox.held.is_empty() && outbox.in_flight < window;
+        if is_open {
+            outbox.in_flight += ticket.bytes;
+            self.in_flight += ticket.bytes;
+        }
+        is_open
+    }
+
+    /// Notified when the outbox of `ticket` changes. It must have been refused just now.
+    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
+    pub(crate) fn changed(&mut self, ticket: Ticket) -> Arc<Notify> {
+        Arc::clone(self.by_target.entry(ticket.target).or_default().changed.get_or_insert_default())
+    }
+
+    /// Has all waiting senders look again.
+    pub(crate) fn wake_senders(&self) {
+        let changed = self.by_target.values().flat_map(|outbox| &outbox.changed);
+        changed.for_each(|changed| changed.notify_waiters());
+    }
+
+    /// Takes a ticket back. Call [`Outboxes::release`] afterwards.
+    pub(crate) fn redeem(&mut self, Ticket { target, bytes }: Ticket) {
+        let Some(outbox) = self.by_target.get_mut(&target) else { return };
+        outbox.in_flight -= bytes;
+        outbox.progress += 1;
+        self.in_flight -= bytes;
+        if !outbox.held.is_empty() {
+            self.opened.insert(target);
+        }
+        self.tidy(target);
+    }
+
+    fn window(&self) -> usize {
+        MIN_WINDOW_BYTES.max(self.budget.saturating_sub(self.in_flight) / WINDOW_DIVISOR)
+    }
+
+    /// The last message may overdraw the window, so a large one needs no large window.
+    fn has_window(&self, target: TargetHash) -> bool {
+        self.by_target.get(&target).is_some_and(|outbox| outbox.in_flight < self.window())
+    }
+
+    fn issue(&mut self, ticket: Ticket) -> Ticket {
+        self.by_target.entry(ticket.target).or_default().in_flight += ticket.bytes;
+        self.in_flight += ticket.bytes;
+        ticket
+    }
+
+    fn remove(&mut self, target: TargetHash, index: usize) -> Option<Held> {
+        let held = &mut self.by_target.get_mut(&target)?.held;
+        let removed = held.remove(index)?;
+        if index == 0 {
+            self.oldest.remove(&(removed.serial, target));
+            self.oldest.extend(held.front().map(|next| (next.serial, target)));
+        }
+        self.held.frames -= 1;
+        self.held.bytes -= removed.frame.len() as u64;
+        self.charge.shrink(self.held.bytes as usize);
+        Some(removed)
+    }
+
+    /// Wakes the senders that wait for the outbox, and frees what it no longer needs.
+    fn tidy(&mut self, target: TargetHash) {
+        let Some(outbox) = self.by_target.get_mut(&target) else { return };
+        if !outbox.held.is_empty() {
+            return;
+        }
+        outbox.held.shrink_to_fit();
+        outbox.changed.take().into_iter().for_each(|changed| changed.notify_waiters());
+        if outbox.in_flight == 0 {
+            self.by_target.remove(&target);
+            if self.by_target.len() < self.by_target.capacity() / 8 {
+                self.by_target.shrink_to(2 * self.by_target.len());
+            }
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Moves messages from a peer's [outboxes](super::outbound::outboxes) to its lanes.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::PeerCore;
+use super::outbound::outboxes::{Position, Trace};
+use super::outbound::{Claim, Loss, Pushed, Refused, Routed, TellLane, Ticket, Wake};
+use crate::telemetry::event::LostReason;
+use crate::wire::frame::RemoteTellRef;
+
+/// A routed tell with its ticket.
+pub(crate) struct Ticketed<'a, C> {
+    pub(crate) routed: &'a C,
+    pub(crate) ticket: Ticket,
+}
+
+impl<C: Claim> Claim for Ticketed<'_, C> {
+    fn tell(&self) -> &RemoteTellRef<'_> {
+        self.routed.tell()
+    }
+
+    fn claim(&self, number: u64, is_empty: bool) -> bool {
+        self.routed.claim(number, is_empty)
+    }
+
+    fn ticket(&self) -> Option<Ticket> {
+        Some(self.ticket)
+    }
+}
+
+impl PeerCore {
+    /// Lets `push` add a tell whose ticket is issued to a lane.
+    pub(crate) fn push_ticketed(
+        &self,
+        tell: &RemoteTellRef<'_>,
+        ticket: Ticket,
+        trace: Option<&Arc<Trace>>,
+        push: impl Fn(&TellLane, &Ticketed<'_, Routed<'_>>) -> Result<Pushed, Refused>,
+    ) -> Result<Pushed, Refused> {
+        let lane = Cell::new(0);
+        let pushed = self.lanes.push(tell, |chosen, routed| {
+            lane.set(routed.lane);
+            push(chosen, &Ticketed { routed, ticket })
+        })?;
+        if let Some(trace) = trace {
+            let (lane, number) = (lane.get(), pushed.number);
+            *trace.position.lock() = Some(Position::InLane { lane, number });
+        }
+        if pushed.wake == Wake::Driver {
+            self.wake.notify_one();
+        }
+        Ok(pushed)
+    }
+
+    /// Opens the windows of the tells that `lane` has settled.
+    pub(crate) fn redeem_tickets(&self, lane: &TellLane) -> bool {
+        let tickets = lane.take_tickets();
+        if !tickets.is_empty() {
+            let mut outboxes = self.outboxes.lock();
+            tickets.iter().for_each(|ticket| outboxes.redeem(*ticket));
+        }
+        !tickets.is_empty()
+    }
+
+    /// Moves the held messages for which there is a window to the lanes. Call this only while there is a connection, because they
+    /// would begin to wait for `retention` again.
+    pub(crate) fn release_held(&self) {
+        self.outboxes.release(|tell, ticket, trace| {
+            let receipt = trace.map(|trace| &trace.receipt);
+            let pushed = self
+                .push_ticketed(tell, ticket, trace, |lane, tell| lane.push_accepted(tell, receipt));
+            debug_assert!(pushed.is_ok());
+        });
+    }
+
+    /// Gives up held messages as [`Outboxes::lose`](super::outbound::outboxes::Outboxes::lose) does. They count in the first lane.
+    pub(crate) fn lose_held(&self, reason: LostReason, before: Option<Instant>) -> Option<Loss> {
+        self.outboxes.lose(reason, before, |loss| self.lanes[0].count_unqueued(loss))
+    }
+}
