@@ -37,10 +37,10 @@ settings! {
     ///
     /// Each topic, target path or actor with unacknowledged tells has a lane of its own, as long as there are enough lanes.
     /// Further targets share lanes, and then wait for each other's handlers. Each lane in use costs memory for each peer. With one
-    /// lane, all tells to a peer arrive in the order in which they were sent.
+    /// lane, all tells to a peer arrive in the order in which they were sent, except those that wait for an actor's backlog.
     tell_lanes: u8,
     /// How many bytes of tells one lane to one peer may hold, queued and in flight together. Default 32 MiB. Beyond that,
-    /// `tell` fails and `tell_when_ready` waits.
+    /// `tell` fails and `tell_when_ready` waits. An atomr actor is sent up to a quarter of this ahead.
     lane_budget: usize,
     /// How many bytes all tell lanes to one peer may hold together. Default 256 MiB, so that full lanes take nothing from the
     /// others. It must be large enough for a frame of the maximum size.

@@ -4,11 +4,12 @@
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Runtime {
-    /// On the tokio runtime in which the node is started.
+    /// On the tokio runtime in which the node is started. While that is late, because tasks compute or block, a standby thread keeps
+    /// connections, gossip and membership going. It also runs the handlers of gossip topics then, so those must not block.
     #[default]
     Current,
-    /// On a separate runtime, which also runs the handlers and the tasks that they spawn. Your other tasks then delay neither
-    /// gossip nor acknowledgements, but a CPU-bound handler still does.
+    /// On a separate runtime, which also runs the handlers and the tasks that they spawn. Your other tasks then delay
+    /// no message. This runtime has a standby thread too.
     Dedicated {
         /// The number of worker threads, at least 1.
         threads: usize,
@@ -19,7 +20,7 @@ pub enum Runtime {
     /// automatically.
     Simulated,
     /// The transport and SWIM run on a thread of their own. Handlers, interceptors and the decoding of requests run on the
-    /// tokio runtime in which the node is started. So CPU-bound handlers delay neither gossip nor acknowledgements. The
+    /// tokio runtime in which the node is started. Unlike the standby thread, the
     /// transport's thread also keeps the deadlines of calls, and sheds those that your runtime cannot start in time. Each request
     /// crosses threads twice, which adds latency. The node ends when your runtime shuts down.
     ///
