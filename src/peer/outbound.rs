@@ -19,6 +19,7 @@ use bytes::Bytes;
 use crate::error::{BudgetScope, CallError};
 use crate::telemetry::event::LostReason;
 use crate::wire::frame::{FrameError, RemoteTellRef};
+use crate::wire::lane::TargetHash;
 
 mod budget;
 mod chunk;
@@ -86,8 +87,8 @@ pub(crate) trait Claim {
     /// Called under the lane's lock, just before the tell gets this sequence `number`. Returns whether the lane is still the right one.
     fn claim(&self, number: u64, is_empty: bool) -> bool;
 
-    /// The lane hands this back when the tell is handled or lost.
-    fn ticket(&self) -> Option<Ticket> {
+    /// The target in whose window the tell counts. The lane hands back a [`Ticket`] when the tell is handled or lost.
+    fn window(&self) -> Option<TargetHash> {
         None
     }
 }

@@ -7,14 +7,15 @@ use tokio::time::Instant;
 
 use super::PeerCore;
 use super::outbound::outboxes::{Position, Trace};
-use super::outbound::{Claim, Loss, Pushed, Refused, Routed, TellLane, Ticket, Wake};
+use super::outbound::{Claim, Loss, Pushed, Refused, Routed, TellLane, Wake};
 use crate::telemetry::event::LostReason;
 use crate::wire::frame::RemoteTellRef;
+use crate::wire::lane::TargetHash;
 
-/// A routed tell with its ticket.
+/// A routed tell whose ticket is issued.
 pub(crate) struct Ticketed<'a, C> {
     pub(crate) routed: &'a C,
-    pub(crate) ticket: Ticket,
+    pub(crate) target: TargetHash,
 }
 
 impl<C: Claim> Claim for Ticketed<'_, C> {
@@ -26,8 +27,8 @@ impl<C: Claim> Claim for Ticketed<'_, C> {
         self.routed.claim(number, is_empty)
     }
 
-    fn ticket(&self) -> Option<Ticket> {
-        Some(self.ticket)
+    fn window(&self) -> Option<TargetHash> {
+        Some(self.target)
     }
 }
 
@@ -36,14 +37,14 @@ impl PeerCore {
     pub(crate) fn push_ticketed(
         &self,
         tell: &RemoteTellRef<'_>,
-        ticket: Ticket,
+        target: TargetHash,
         trace: Option<&Arc<Trace>>,
         push: impl Fn(&TellLane, &Ticketed<'_, Routed<'_>>) -> Result<Pushed, Refused>,
     ) -> Result<Pushed, Refused> {
         let lane = Cell::new(0);
         let pushed = self.lanes.push(tell, |chosen, routed| {
             lane.set(routed.lane);
-            push(chosen, &Ticketed { routed, ticket })
+            push(chosen, &Ticketed { routed, target })
         })?;
         if let Some(trace) = trace {
             let (lane, number) = (lane.get(), pushed.number);
@@ -68,10 +69,10 @@ impl PeerCore {
     /// Moves the held messages for which there is a window to the lanes. Call this only while there is a connection, because they
     /// would begin to wait for `retention` again.
     pub(crate) fn release_held(&self) {
-        self.outboxes.release(|tell, ticket, trace| {
+        self.outboxes.release(|tell, target, trace| {
             let receipt = trace.map(|trace| &trace.receipt);
             let pushed = self
-                .push_ticketed(tell, ticket, trace, |lane, tell| lane.push_accepted(tell, receipt));
+                .push_ticketed(tell, target, trace, |lane, tell| lane.push_accepted(tell, receipt));
             debug_assert!(pushed.is_ok());
         });
     }

@@ -38,8 +38,9 @@ const BEAT_INTERVAL: Duration = Duration::from_millis(50);
 /// A beat is overdue after so much more time.
 const TOLERANCE: Duration = Duration::from_millis(25);
 
-/// How long the thread stays active after an overdue beat, because a runtime that was late is likely to be late again.
-const ACTIVE_FOR: Duration = Duration::from_secs(1);
+/// How long the thread stays active after an overdue beat, because a runtime that was late is likely to be late again. Meanwhile it
+/// competes with the runtime for tasks, which adds about a quarter to a call's round trip.
+const ACTIVE_FOR: Duration = Duration::from_millis(250);
 
 /// How often the active thread looks for packets and for tasks that are due. That is the resolution of tokio's timers.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -168,8 +169,8 @@ impl Beat {
 
 async fn beat(last: Arc<Mutex<Beat>>) {
     loop {
-        tokio::time::sleep(BEAT_INTERVAL).await;
         *last.lock() = Beat::now();
+        tokio::time::sleep(BEAT_INTERVAL).await;
     }
 }
 

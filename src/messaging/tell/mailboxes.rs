@@ -13,7 +13,6 @@ use crate::peer::shared::refusal;
 use crate::peer::windows::Ticketed;
 use crate::util::tasks::{use_budget, wait_for_budget};
 use crate::wire::frame::RemoteTellRef;
-use crate::wire::lane::TargetHash;
 
 impl Peer {
     /// Never waits, and ignores all budgets.
@@ -29,8 +28,9 @@ impl Peer {
         }
         drop(outboxes);
         let receipt = trace.map(|trace| &trace.receipt);
-        let pushed = core
-            .push_ticketed(tell, ticket, trace, |lane, tell| lane.push_over_budget(tell, receipt));
+        let pushed = core.push_ticketed(tell, ticket.target, trace, |lane, tell| {
+            lane.push_over_budget(tell, receipt)
+        });
         pushed.map(drop).map_err(|refused| {
             self.return_unused(ticket);
             refusal(refused, ())
@@ -49,11 +49,13 @@ impl Peer {
             return Ok(());
         }
         let unused = DropGuard::new(ticket, |ticket| self.return_unused(ticket));
-        match core.push_ticketed(tell, ticket, None, |lane, tell| lane.push_if_ready(tell, len)) {
+        match core
+            .push_ticketed(tell, ticket.target, None, |lane, tell| lane.push_if_ready(tell, len))
+        {
             Ok(pushed) => use_budget(pushed.units),
             Err(_) => {
                 let pinned = core.lanes.pin(tell);
-                let claim = Ticketed { routed: &pinned.routed, ticket };
+                let claim = Ticketed { routed: &pinned.routed, target: ticket.target };
                 Box::pin(self.wait_and_push(&pinned.routed, &claim)).await?;
             }
         }
@@ -81,7 +83,7 @@ impl Peer {
                 changed.await;
             }
         });
-        let goal = || Goal::Window(TargetHash::of(tell.target_path.as_bytes()));
+        let goal = || Goal::Window(ticket.target);
         let cycle = match self.unless_cycle(issued, goal).await {
             Ok(issued) => return issued.map_err(|refused| refusal(refused, ())),
             Err(cycle) => cycle,

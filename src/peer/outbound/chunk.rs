@@ -12,6 +12,11 @@ pub(super) struct Chunk {
 }
 
 impl Chunk {
+    /// The sequence number after its last frame.
+    pub(super) fn end(&self) -> u64 {
+        self.first + self.frames
+    }
+
     /// Splits off the frames before `at`, which must lie within the chunk.
     pub(super) fn split_to(&mut self, at: u64) -> Self {
         let frames = at - self.first;

@@ -8,14 +8,15 @@ use bytes::Bytes;
 
 use super::SMALL;
 use super::chunk::Chunk;
+use super::outboxes::frames_in_mailbox;
 use crate::telemetry::stats::Lost;
 use crate::util::runs::Runs;
 use crate::wire::lane::TargetHash;
 
-/// A tell's part of its target's [window](super::outboxes).
+/// A part of a target's [window](super::outboxes).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ticket {
-    pub(super) target: TargetHash,
+    pub(crate) target: TargetHash,
     pub(super) bytes: usize,
 }
 
@@ -23,31 +24,34 @@ pub(crate) struct Ticket {
 pub(super) struct Deferred {
     /// The unacknowledged tells that the peer has deferred.
     announced: Runs,
-    /// Those of the unacknowledged tells that have one, by ascending sequence number.
-    tickets: VecDeque<(u64, Ticket)>,
-    /// The frames, by sequence number.
-    kept: BTreeMap<u64, (Bytes, Option<Ticket>)>,
-    kept_bytes: usize,
-    /// The tickets of settled tells, until the outboxes take them.
-    returned_tickets: Vec<Ticket>,
+    /// The unacknowledged tells that count in a window, in ascending order.
+    in_windows: VecDeque<(Range<u64>, TargetHash)>,
+    /// The frames and their window, by the sequence number after their last one.
+    kept: BTreeMap<u64, (Chunk, Option<TargetHash>)>,
+    total: Lost,
+    /// For the tells that are settled, until the outboxes take them.
+    tickets: Vec<Ticket>,
 }
 
 impl Deferred {
-    pub(super) fn add_ticket(&mut self, number: u64, ticket: Ticket) {
-        self.tickets.push_back((number, ticket));
+    pub(super) fn count_in_window(&mut self, number: u64, target: TargetHash) {
+        match self.in_windows.back_mut() {
+            Some((run, last)) if run.end == number && *last == target => run.end += 1,
+            _ => self.in_windows.push_back((number..number + 1, target)),
+        }
     }
 
     pub(super) fn take_tickets(&mut self) -> Vec<Ticket> {
-        std::mem::take(&mut self.returned_tickets)
+        std::mem::take(&mut self.tickets)
     }
 
     pub(super) fn total(&self) -> Lost {
-        Lost { frames: self.kept.len() as u64, bytes: self.kept_bytes as u64 }
+        self.total
     }
 
-    /// The oldest tell.
-    pub(super) fn first(&self) -> Option<(u64, &Bytes)> {
-        self.kept.first_key_value().map(|(number, (frame, _))| (*number, frame))
+    /// The oldest tells.
+    pub(super) fn first(&self) -> Option<&Chunk> {
+        self.kept.first_key_value().map(|(_, (chunk, _))| chunk)
     }
 
     /// The peer may say anything, so only the tells `in_flight` count.
@@ -57,66 +61,87 @@ impl Deferred {
 
     /// Keeps the deferred tells of a chunk that is acknowledged.
     pub(super) fn on_ack(&mut self, chunk: &Chunk) {
-        let all = chunk.first..chunk.first + chunk.frames;
-        if !self.announced.is_empty() {
-            let mut rest = chunk.clone();
-            for run in Vec::from_iter(self.announced.within(all.clone())) {
-                rest.split_to(run.start);
-                run.for_each(|number| self.keep(number, rest.split_to(number + 1).bytes));
+        if self.announced.is_empty() && self.in_windows.is_empty() {
+            return;
+        }
+        let mut rest = chunk.clone();
+        while rest.frames > 0 {
+            let deferred = self.announced.within(rest.first..rest.end()).next();
+            let (is_deferred, end) = match deferred {
+                Some(run) if run.start == rest.first => (true, run.end),
+                Some(run) => (false, run.start),
+                None => (false, rest.end()),
+            };
+            let (target, end) = self.take_window(rest.first..end);
+            let part = rest.split_to(end);
+            if is_deferred {
+                self.keep(part, target);
+            } else {
+                self.return_ticket(&part, target);
             }
         }
-        self.pass(all.end);
+        self.announced.remove(0..chunk.end());
     }
 
-    fn keep(&mut self, number: u64, frame: Bytes) {
-        self.return_tickets_before(number);
-        let ticket = self.tickets.pop_front_if(|(of, _)| *of == number).map(|(_, ticket)| ticket);
-        // A small frame shares its memory with other tells.
-        let frame = if frame.len() < SMALL { Bytes::copy_from_slice(&frame) } else { frame };
-        self.kept_bytes += frame.len();
-        self.kept.insert(number, (frame, ticket));
+    /// The same for a chunk that is lost, of which nothing is kept.
+    pub(super) fn on_loss(&mut self, chunk: &Chunk) {
+        self.announced.remove(0..chunk.end());
+        self.on_ack(chunk);
     }
 
-    /// The tells before `next` have left the lane's queue.
-    pub(super) fn pass(&mut self, next: u64) {
-        self.announced.remove(0..next);
-        self.return_tickets_before(next);
-        if self.tickets.is_empty() {
-            self.tickets.shrink_to_fit();
+    /// The window of the first of `tells`, and the end of those that share it.
+    fn take_window(&mut self, tells: Range<u64>) -> (Option<TargetHash>, u64) {
+        let Some((run, target)) = self.in_windows.front_mut() else { return (None, tells.end) };
+        if run.start > tells.start {
+            return (None, tells.end.min(run.start));
         }
+        run.start = tells.end.min(run.end);
+        let taken = (Some(*target), run.start);
+        self.in_windows.pop_front_if(|(run, _)| run.is_empty());
+        if self.in_windows.is_empty() {
+            self.in_windows.shrink_to_fit();
+        }
+        taken
     }
 
-    fn return_tickets_before(&mut self, end: u64) {
-        while let Some((_, ticket)) = self.tickets.pop_front_if(|(number, _)| *number < end) {
-            return_ticket(&mut self.returned_tickets, ticket);
+    fn keep(&mut self, mut chunk: Chunk, target: Option<TargetHash>) {
+        // Small frames share their memory with other tells.
+        if chunk.frames > 1 || chunk.bytes.len() < SMALL {
+            chunk.bytes = Bytes::copy_from_slice(&chunk.bytes);
+        }
+        self.total.frames += chunk.frames;
+        self.total.bytes += chunk.bytes.len() as u64;
+        self.kept.insert(chunk.end(), (chunk, target));
+    }
+
+    fn return_ticket(&mut self, chunk: &Chunk, target: Option<TargetHash>) {
+        let bytes = frames_in_mailbox(chunk.frames, chunk.bytes.len());
+        match (self.tickets.last_mut(), target) {
+            (_, None) => {}
+            (Some(last), Some(target)) if last.target == target => last.bytes += bytes,
+            (_, Some(target)) => self.tickets.push(Ticket { target, bytes }),
         }
     }
 
     /// Removes the deferred tells in `run`, and passes on their frames.
     pub(super) fn settle(&mut self, run: Range<u64>, mut take: impl FnMut(Bytes)) -> Lost {
-        let before = self.total();
-        if !run.is_empty() {
-            self.announced.remove(run.clone());
-            for (_, (frame, ticket)) in self.kept.extract_if(run, |_, _| true) {
-                ticket.into_iter().for_each(|it| return_ticket(&mut self.returned_tickets, it));
-                self.kept_bytes -= frame.len();
-                take(frame);
+        let before = self.total;
+        self.announced.remove(run.clone());
+        while !run.is_empty()
+            && let Some((&end, (rest, target))) = self.kept.range_mut(run.start + 1..).next()
+            && rest.first < run.end
+        {
+            let earlier = (rest.first < run.start).then(|| rest.split_to(run.start));
+            let (settled, target) = (rest.split_to(end.min(run.end)), *target);
+            if end <= run.end {
+                self.kept.remove(&end);
             }
+            self.kept.extend(earlier.map(|earlier| (run.start, (earlier, target))));
+            self.total.frames -= settled.frames;
+            self.total.bytes -= settled.bytes.len() as u64;
+            self.return_ticket(&settled, target);
+            take(settled.bytes);
         }
-        let after = self.total();
-        Lost { frames: before.frames - after.frames, bytes: before.bytes - after.bytes }
-    }
-
-    /// Removes the acknowledged ones.
-    pub(super) fn take_kept(&mut self, take: impl FnMut(Bytes)) -> Lost {
-        let end = self.kept.last_key_value().map_or(0, |(number, _)| number + 1);
-        self.settle(0..end, take)
-    }
-}
-
-fn return_ticket(returned: &mut Vec<Ticket>, ticket: Ticket) {
-    match returned.last_mut() {
-        Some(last) if last.target == ticket.target => last.bytes += ticket.bytes,
-        _ => returned.push(ticket),
+        Lost { frames: before.frames - self.total.frames, bytes: before.bytes - self.total.bytes }
     }
 }

@@ -9,8 +9,9 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -21,7 +22,7 @@ use crate::node_state::memory::{Holder, QueueMemory};
 use crate::telemetry::event::LostReason;
 use crate::telemetry::stats::Lost;
 use crate::util::sync::{Mutex, MutexGuard};
-use crate::wire::frame::{self, PREFIX, RemoteTellRef, TellDecoder};
+use crate::wire::frame::{self, PREFIX, RemoteTellRef, TellDecoder, next_frame};
 use crate::wire::lane::TargetHash;
 
 /// What a message takes in a mailbox beyond its frame: atomr's envelope, and the record that observes it.
@@ -31,6 +32,10 @@ const MAILBOX_OVERHEAD_BYTES: usize = 512;
 const WINDOW_DIVISOR: usize = 8;
 
 pub(crate) const MIN_WINDOW_BYTES: usize = 32 * 1024;
+
+/// Small messages that are held within so short a time share a batch, up to so many bytes in the mailbox. A batch leaves as a whole.
+const BATCH_TIME: Duration = Duration::from_millis(10);
+const BATCH_BYTES: usize = MIN_WINDOW_BYTES;
 
 pub(crate) struct Outboxes {
     state: Mutex<State>,
@@ -46,7 +51,7 @@ pub(crate) struct State {
     by_target: foldhash::HashMap<TargetHash, Outbox>,
     /// The sum of their `in_flight`.
     in_flight: usize,
-    /// The oldest held message of each outbox, by its serial number.
+    /// The oldest batch of each outbox, by its serial number.
     oldest: BTreeSet<(u64, TargetHash)>,
     /// The outboxes with held messages whose windows have opened.
     opened: BTreeSet<TargetHash>,
@@ -66,10 +71,13 @@ struct Outbox {
     changed: Option<Arc<Notify>>,
 }
 
+/// A batch of held messages.
 struct Held {
     serial: u64,
     since: Instant,
-    frame: Bytes,
+    frames: BytesMut,
+    count: u64,
+    /// A message with a trace has a batch of its own.
     trace: Option<Arc<Trace>>,
 }
 
@@ -88,7 +96,12 @@ pub(crate) enum Position {
 }
 
 pub(crate) fn bytes_in_mailbox(tell: &RemoteTellRef<'_>) -> usize {
-    tell.encoded_len() + MAILBOX_OVERHEAD_BYTES
+    frames_in_mailbox(1, PREFIX + tell.encoded_len())
+}
+
+/// The same for `count` frames of `len` bytes together.
+pub(super) fn frames_in_mailbox(count: u64, len: usize) -> usize {
+    len + count as usize * MAILBOX_OVERHEAD_BYTES
 }
 
 impl Ticket {
@@ -117,35 +130,52 @@ impl Outboxes {
         trace: Option<&Arc<Trace>>,
     ) -> Result<(), Refused> {
         let len = frame::check_len(tell.encoded_len()).map_err(Refused::Frame)?;
-        let mut frame = BytesMut::with_capacity(PREFIX + len as usize);
-        frame::encode_tell(tell, len, &mut frame);
-        let (target, serial) = (Ticket::of(tell).target, state.next_serial);
-        state.next_serial += 1;
+        let (Ticket { target, bytes }, now) = (Ticket::of(tell), Instant::now());
+        let frame_len = PREFIX + len as usize;
         state.held.frames += 1;
-        state.held.bytes += frame.len() as u64;
+        state.held.bytes += frame_len as u64;
         state.charge.grow(state.held.bytes as usize, None, &self.memory);
-        if let Some(trace) = trace {
-            *trace.position.lock() = Some(Position::Held { target, serial });
-        }
         let held = &mut state.by_target.entry(target).or_default().held;
+        if let Some(last) = held.back_mut()
+            && last.trace.is_none()
+            && trace.is_none()
+            && frames_in_mailbox(last.count, last.frames.len()) + bytes <= BATCH_BYTES
+            && now < last.since + BATCH_TIME
+        {
+            last.count += 1;
+            frame::encode_tell(tell, len, &mut last.frames);
+            return Ok(());
+        }
+        let serial = state.next_serial;
+        state.next_serial += 1;
         if held.is_empty() {
             state.oldest.insert((serial, target));
         }
-        let (since, trace) = (Instant::now(), trace.cloned());
-        held.push_back(Held { serial, since, frame: frame.freeze(), trace });
+        if let Some(trace) = trace {
+            *trace.position.lock() = Some(Position::Held { target, serial });
+        }
+        let mut frames = BytesMut::with_capacity(frame_len);
+        frame::encode_tell(tell, len, &mut frames);
+        held.push_back(Held { serial, since: now, frames, count: 1, trace: trace.cloned() });
         Ok(())
     }
 
-    /// Lets `push` take the held messages for which there is a window now, each with its ticket.
-    pub(crate) fn release(&self, push: impl Fn(&RemoteTellRef<'_>, Ticket, Option<&Arc<Trace>>)) {
+    /// Lets `push` take the held messages for which there is a window now. Their tickets are issued.
+    pub(crate) fn release(
+        &self,
+        push: impl Fn(&RemoteTellRef<'_>, TargetHash, Option<&Arc<Trace>>),
+    ) {
         let mut state = self.lock();
         while let Some(target) = state.opened.pop_first() {
             while state.has_window(target)
-                && let Some(Held { frame, trace, .. }) = state.remove(target, 0)
+                && let Some(Held { frames, count, trace, .. }) = state.remove(target, 0)
             {
-                // This node has encoded it.
-                let Ok(tell) = TellDecoder::default().decode(&frame[PREFIX..]) else { continue };
-                push(&tell, state.issue(Ticket::of(&tell)), trace.as_ref());
+                state.issue(Ticket { target, bytes: frames_in_mailbox(count, frames.len()) });
+                let (mut rest, mut decoder) = (&frames[..], TellDecoder::default());
+                // This node has encoded them, so decoding cannot fail.
+                while let Some(Ok(tell)) = next_frame(&mut rest).map(|it| decoder.decode(it)) {
+                    push(&tell, target, trace.as_ref());
+                }
             }
             state.tidy(target);
             self.released.notify_waiters();
@@ -194,9 +224,10 @@ impl Outboxes {
         for trace in lost.iter().flat_map(|held| &held.trace) {
             let _ = trace.receipt.set(Err(LostTell { reason, cause: None, sent: false }));
         }
-        let chunks = Vec::from_iter(lost.into_iter().map(|held| held.frame));
-        let bytes = chunks.iter().map(|frame| frame.len() as u64).sum();
-        Some(Loss { frames: chunks.len() as u64, bytes, reason, cause: None, sent: 0, chunks })
+        let frames = lost.iter().map(|held| held.count).sum();
+        let chunks = Vec::from_iter(lost.into_iter().map(|held| held.frames.freeze()));
+        let bytes = chunks.iter().map(|frames| frames.len() as u64).sum();
+        Some(Loss { frames, bytes, reason, cause: None, sent: 0, chunks })
     }
 }
 
@@ -205,7 +236,7 @@ impl State {
         self.held
     }
 
-    /// The serial number that the next held message gets.
+    /// The serial number that the next batch gets.
     pub(crate) fn end(&self) -> u64 {
         self.next_serial
     }
@@ -265,10 +296,9 @@ impl State {
         self.by_target.get(&target).is_some_and(|outbox| outbox.in_flight < self.window())
     }
 
-    fn issue(&mut self, ticket: Ticket) -> Ticket {
+    fn issue(&mut self, ticket: Ticket) {
         self.by_target.entry(ticket.target).or_default().in_flight += ticket.bytes;
         self.in_flight += ticket.bytes;
-        ticket
     }
 
     fn remove(&mut self, target: TargetHash, index: usize) -> Option<Held> {
@@ -278,8 +308,8 @@ impl State {
             self.oldest.remove(&(removed.serial, target));
             self.oldest.extend(held.front().map(|next| (next.serial, target)));
         }
-        self.held.frames -= 1;
-        self.held.bytes -= removed.frame.len() as u64;
+        self.held.frames -= removed.count;
+        self.held.bytes -= removed.frames.len() as u64;
         self.charge.shrink(self.held.bytes as usize);
         Some(removed)
     }

@@ -175,8 +175,7 @@ impl Queue {
     /// The frames from the oldest pending tell on, or some of them.
     pub(super) fn oldest_frames(&mut self) -> Option<Bytes> {
         self.seal();
-        let deferred = self.deferred.first().map(|(_, frame)| frame);
-        deferred.or(self.chunks.front().map(|chunk| &chunk.bytes)).cloned()
+        Some(self.deferred.first().or(self.chunks.front())?.bytes.clone())
     }
 
     pub(super) fn is_away_for(&self, now: Instant, age: Duration) -> bool {
@@ -185,7 +184,7 @@ impl Queue {
 
     /// The sequence number of the oldest pending tell, or else of the next one.
     pub(super) fn first_pending(&self) -> u64 {
-        self.deferred.first().map_or(self.acked, |(number, _)| number)
+        self.deferred.first().map_or(self.acked, |chunk| chunk.first)
     }
 
     /// How many bytes the writer has not taken yet.
@@ -229,9 +228,13 @@ impl Queue {
         let sent = self.sent.min(next).saturating_sub(self.acked);
         self.receipts.settle(next, Err(reason), self.sent);
         let mut chunks = Vec::new();
-        let deferred = self.deferred.take_kept(|frame| chunks.push(frame));
-        let (frames, bytes) = self.take_before(next, |gone, _| chunks.push(gone.bytes));
-        self.deferred.pass(next);
+        let mut kept = std::mem::take(&mut self.deferred);
+        let deferred = kept.settle(0..self.acked, |frames| chunks.push(frames));
+        let (frames, bytes) = self.take_before(next, |gone, _| {
+            kept.on_loss(&gone);
+            chunks.push(gone.bytes);
+        });
+        self.deferred = kept;
         let (frames, bytes) = (frames + deferred.frames, bytes + deferred.bytes);
         let sent = sent + deferred.frames;
         let lost = &mut self.totals.lost[reason as usize];

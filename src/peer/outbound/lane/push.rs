@@ -20,6 +20,7 @@ enum Limits {
     /// Nothing, and neither does a shutdown or a quarantine.
     Accepted,
     /// Nothing.
+    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
     Ignored,
     /// A budget that is used up.
     Budgets,
@@ -148,8 +149,8 @@ impl TellLane {
             q.receipts.add(q.next, receipt);
         }
         let number = q.next;
-        if let Some(ticket) = tell.ticket() {
-            q.deferred.add_ticket(number, ticket);
+        if let Some(target) = tell.window() {
+            q.deferred.count_in_window(number, target);
         }
         match encoded {
             Some(frame) => q.append_large(frame),
