@@ -92,6 +92,8 @@ pub(crate) struct NodeState {
     pub(crate) parent: Option<Arc<NodeState>>,
     /// A shutdown waits for the tasks with a receiver, which have to queue their last gossip.
     pub(crate) last_gossip: watch::Sender<()>,
+    /// A shutdown also waits for the messages that this node has sent to its own actors. Each has a receiver.
+    pub(crate) local_messages: watch::Sender<()>,
     /// Whether a handler has finished anything since the membership has last looked.
     has_progressed: AtomicBool,
     started: tokio::time::Instant,
@@ -132,6 +134,7 @@ impl NodeState {
             log_of_routes: Mutex::new(LogLimit::new(1, Duration::from_secs(60))),
             log_of_blocking: Mutex::new(LogLimit::new(1, Duration::from_secs(60))),
             last_gossip: watch::Sender::default(),
+            local_messages: watch::Sender::default(),
             has_progressed: AtomicBool::new(false),
             started: tokio::time::Instant::now(),
             generators: AtomicU64::new(0),

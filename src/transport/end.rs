@@ -110,6 +110,7 @@ impl ClusterTransport {
         let acknowledged = self.0.registry.acknowledged_by_forgotten();
         let mut report = ShutdownReport { acknowledged, took, ..ShutdownReport::default() };
         report.interrupted_subscriptions = self.0.node.subscriptions.interrupted();
+        report.interrupted_messages = self.0.node.local_messages.receiver_count() as u64;
         for (peer, before) in peers {
             let tells = peer.stats().tells();
             let (calls, streams) = peer.0.limits_in_use().map_or((0, 0), Limits::interrupted);
@@ -202,6 +203,7 @@ async fn end(node: Arc<NodeState>, open: Open, deadline: Instant) {
     let settled = async {
         // While the actors can still reply.
         in_mailboxes.await;
+        node.local_messages.closed().await;
         for limits in limits(&peers) {
             limits.responded().await;
         }

@@ -31,7 +31,7 @@ const TOPICS: [Topic<Work>; 4] =
     [Topic::new("a"), Topic::new("b"), Topic::new("c"), Topic::new("d")];
 const WORK: Method<Work, ()> = Method::new("work");
 /// Puts so many messages into the mailboxes of four actors, from their own node.
-const FILL: Method<u32, ()> = Method::new("fill");
+const FILL: Method<(u32, Work), ()> = Method::new("fill");
 const REPORT: Method<(), Report> = Method::new("report");
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -82,8 +82,8 @@ async fn start(
         actor
     };
     let actors = Vec::from_iter((0..ACTORS).map(spawn));
-    let fill = move |_, count| {
-        (0..count as usize).for_each(|n| actors[n % 4].tell(JOB));
+    let fill = move |_, (count, job)| {
+        (0..count as usize).for_each(|n| actors[n % 4].tell(job));
         async { Ok(()) }
     };
     FILL.serve(&node, fill).unwrap();
@@ -179,6 +179,10 @@ impl Members {
         }
     }
 
+    async fn fill(&self, count: u32, work: Work) {
+        FILL.call(&self.node, &self.busy.address, &(count, work)).within(LIMIT).await.unwrap();
+    }
+
     async fn report(&self, of: &Address) -> Report {
         REPORT.call(&self.node, of, &()).within(LIMIT).await.unwrap()
     }
@@ -210,7 +214,7 @@ async fn nobody_reports_a_busy_member_unreachable() {
     };
     let with_local_backlog = async {
         let members = Members::form("busy::child").await;
-        FILL.call(&members.node, &members.busy.address, &JOBS).within(LIMIT).await.unwrap();
+        members.fill(JOBS, JOB).await;
         members.assert_calm_until_done(JOBS).await;
     };
     let with_topics = async {
@@ -229,11 +233,14 @@ async fn nobody_reports_a_busy_member_unreachable() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes two cores for a minute"]
+#[ignore = "takes two cores for two minutes"]
 async fn member_stays_while_four_actors_compute_for_a_minute() {
     let members = Members::form("busy::child").await;
-    members.tell_actors(4, 2000, Work::Compute(Duration::from_millis(50)));
+    let job = Work::Compute(Duration::from_millis(50));
+    members.tell_actors(4, 2000, job);
     members.assert_calm_until_done(2000).await;
+    members.fill(2000, job).await;
+    members.assert_calm_until_done(4000).await;
 }
 
 /// No other task gets a thread for longer than the lease.
@@ -242,6 +249,14 @@ async fn handled_messages_count_as_progress() {
     let members = Members::form("busy::child_with_short_lease").await;
     members.tell_actors(ACTORS, 30 * ACTORS, JOB);
     members.until_done(30 * ACTORS).await;
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn local_backlog_counts_as_progress() {
+    let members = Members::form("busy::child_with_short_lease").await;
+    members.fill(400, JOB).await;
+    members.until_done(400).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

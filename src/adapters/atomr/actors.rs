@@ -25,6 +25,7 @@ use crate::error::PeerError;
 use crate::messaging::sink::{RemoteMessageSink, TellSink};
 use crate::messaging::tell::dead_letters::DeadLetter;
 use crate::node_state::NodeState;
+use crate::node_state::memory::{Holder, PeerMemory};
 use crate::payload::cbor;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::util::sync::{Mutex, RwLock};
@@ -151,6 +152,8 @@ struct Inner {
     members: Mutex<HashSet<Address>>,
     /// The message types of all actors that were ever exposed.
     manifests: RwLock<HashSet<&'static str>>,
+    /// The memory of the messages that this node has sent to its own actors.
+    local_messages: Arc<Holder>,
     sweeper: Sweeper,
     watches: Mutex<Watches>,
     watchers: Mutex<Watchers>,
@@ -174,6 +177,9 @@ impl RemoteActors {
             startup: Startup::default(),
             members: Mutex::default(),
             manifests: RwLock::default(),
+            local_messages: Arc::clone(
+                &PeerMemory::new(&node.node().memory, node.address()).mailboxes,
+            ),
             sweeper: Sweeper::default(),
             watches: Mutex::default(),
             watchers: Mutex::default(),

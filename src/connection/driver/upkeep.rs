@@ -125,9 +125,7 @@ impl<B: Backend> Driver<B> {
         // While there is a connection, a lane without a writer may still have tells in mailboxes.
         if self.active.is_none() {
             self.drop_tells(|lane| lane.expire(now, retention));
-            if self.peer.lanes[0].is_away_for(now, retention)
-                && let Some(before) = now.checked_sub(retention)
-            {
+            if let Some(before) = self.peer.lanes[0].expiry_of_held(now, retention) {
                 let held = self.peer.lose_held(LostReason::Expired, Some(before.into()));
                 self.report_lost(Vec::from_iter(held.map(|loss| (0, loss))));
             }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use super::budget::PeerBudget;
-use super::queue::{Numbering, Queue, Writer};
+use super::queue::{MARKS, Numbering, Queue, Writer};
 use super::sync::{Mutex, MutexGuard, Notify, Semaphore};
 use super::{AHEAD, Attached, CHUNK, CROWD, Cause, Load, Loss, Next, SMALL};
 use crate::telemetry::event::LostReason;
@@ -208,9 +208,11 @@ impl TellLane {
         self.lose(before, LostReason::Expired, q)
     }
 
-    /// Whether the last connection has ended at least `age` ago.
-    pub(crate) fn is_away_for(&self, now: Instant, age: Duration) -> bool {
-        self.queue.lock().is_away_for(now, age)
+    /// The time before which held messages have expired, if they do so after `age` without a connection. They expire after the
+    /// older tells in the lanes, whose age is known only to within two marks.
+    pub(crate) fn expiry_of_held(&self, now: Instant, age: Duration) -> Option<Instant> {
+        let age = age.saturating_add(age / MARKS * 2);
+        now.checked_sub(age).filter(|_| self.queue.lock().is_away_for(now, age))
     }
 
     /// Gives up all tells, however young. The lane must have no writer.

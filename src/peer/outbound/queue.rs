@@ -31,7 +31,7 @@ const STAGED: usize = 256;
 const FEW_CHUNKS: usize = 8;
 
 /// How many marks a lane keeps for the time after which tells expire.
-const MARKS: u32 = 64;
+pub(super) const MARKS: u32 = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {

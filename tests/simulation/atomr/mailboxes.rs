@@ -162,7 +162,7 @@ async fn shutdown_gives_actors_its_time_and_the_rest_is_reported() {
         let lost = lost.lock().unwrap();
         let first_lost = count - lost.len() as u64;
         assert!(first_lost <= handled && handled >= 1500, "{first_lost} {handled}");
-        assert!(lost.iter().map(|(n, _)| *n).eq(first_lost..count));
+        assert_eq!(Vec::from_iter(lost.iter().map(|(n, _)| *n)), Vec::from_iter(first_lost..count));
         assert!(lost.iter().all(|(n, is_unhandled)| *n >= handled || !is_unhandled));
         a.assert_settled(1);
     }
@@ -487,4 +487,123 @@ async fn message_that_was_passed_on_with_its_sender_is_never_reported_as_unhandl
     gate.add_permits(5);
     sleep(secs(1)).await;
     assert_eq!(*lost.lock().unwrap(), Vec::from_iter((5..10).map(|n| (n, false))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn router_that_stops_during_its_workers_backlog_reports_nothing_as_unhandled() {
+    let (_simulation, [a, b]) = nodes(Link::new()).await;
+    let (worker, lost) = (b.expose("worker", slow(|_, _: u64| sleep(2 * MS))), a.lost_numbers());
+    let router = b.spawn("router", move |ctx, n| worker.tell_from(n, ctx.sender().clone()));
+    (0..100).for_each(|n| a.handle::<u64>(1, "router").tell(n));
+    sleep(31 * MS).await;
+    router.stop();
+    sleep(secs(1)).await;
+    let lost = lost.lock().unwrap();
+    assert!(!lost.is_empty() && lost.iter().all(|(_, is_unhandled)| !is_unhandled), "{lost:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn message_whose_sender_was_kept_is_not_reported_as_unhandled() {
+    let (_simulation, [a, b]) = nodes(Link::new()).await;
+    let (kept, lost) = (Mutex::new(Vec::new()), a.lost_numbers());
+    let props = slow(move |ctx, _: u64| {
+        kept.lock().unwrap().push(ctx.sender().clone());
+        ready(())
+    });
+    let keeper = b.expose("keeper", props);
+    (0..5).for_each(|n| a.handle::<u64>(1, "keeper").tell(n));
+    sleep(secs(1)).await;
+    keeper.stop();
+    sleep(secs(1)).await;
+    assert_eq!(*lost.lock().unwrap(), Vec::from_iter((0..5).map(|n| (n, false))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn failure_of_an_actor_that_keeps_its_latest_sender_is_reported() {
+    let (_simulation, [a, b]) = nodes(Link::new()).await;
+    let latest = Mutex::new(Sender::None);
+    let props = slow(move |ctx, n: u64| {
+        *latest.lock().unwrap() = ctx.sender().clone();
+        sleep(secs(10)).map(move |()| assert!(n != 1, "on purpose"))
+    });
+    let stop = OneForOneStrategy::new().with_decider(|_| Directive::Stop);
+    b.expose("x", props.with_supervisor_strategy(stop.into()));
+    (0..2).for_each(|n| a.handle::<u64>(1, "x").tell(n));
+    assert!(matches!(a.flush(1).await, Err(FlushError::Lost { frames: 1, .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_waits_for_an_actor_that_forwards_its_sender() {
+    let (_simulation, [a, b]) = nodes(Link::new()).await;
+    let (next, done) = (b.expose("next", slow(|_, _: u64| sleep(MS))), Count::default());
+    let count = done.clone();
+    let stage = slow(move |ctx, n: u64| {
+        let (sender, next, count) = (ctx.sender().clone(), next.clone(), count.clone());
+        sleep(secs(2)).map(move |()| {
+            count.add();
+            next.tell_from(n, sender);
+        })
+    });
+    b.expose("stage", stage);
+    (0..2).for_each(|n| a.handle::<u64>(1, "stage").tell(n));
+    sleep(secs(1)).await;
+    assert!(b.transport.shutdown(secs(10)).await.is_clean());
+    assert_eq!(done.get(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn actors_that_have_forwarded_a_sender_may_flood_each_other() {
+    let (_simulation, nodes) = nodes::<2>(Link::new()).await;
+    let finished = Count::default();
+    for (host, node) in nodes.iter().enumerate() {
+        let helper = node.spawn("helper", |_, (): ()| {});
+        let (other, finished) = (node.handle::<Option<Blob>>(1 - host, "x"), finished.clone());
+        let flood = slow(move |ctx, message: Option<Blob>| {
+            if message.as_ref().is_some_and(|blob| blob.0.is_empty()) {
+                helper.tell_from((), ctx.sender().clone());
+            }
+            let (other, finished) = (other.clone(), finished.clone());
+            async move {
+                if message.is_none() {
+                    sleep(secs(1)).await;
+                    for _ in 0..200 {
+                        other.tell_when_ready(Some(blob())).await.unwrap();
+                    }
+                    finished.add();
+                }
+            }
+        });
+        node.expose("x", flood);
+    }
+    for message in [|| Some(Blob(Default::default())), || None] {
+        (0..2).for_each(|host| nodes[host].handle(1 - host, "x").tell(message()));
+        sleep(secs(1)).await;
+    }
+    sleep(secs(60)).await;
+    assert_eq!(finished.get(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_waits_for_messages_of_the_same_node() {
+    for (grace, expected) in [(secs(5), true), (500 * MS, false)] {
+        let (_simulation, [a]) = nodes(Link::new()).await;
+        let handled = a.worker::<u64>("slow", MS);
+        (0..1000).for_each(|n| a.handle::<u64>(0, "slow").tell(n));
+        assert!(a.transport.used_memory() > 100_000);
+        let report = a.transport.shutdown(grace).await;
+        assert_eq!((report.is_clean(), handled.get() == 1000), (expected, expected));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_mailbox_of_the_same_node_takes_a_limited_backlog() {
+    let (_simulation, [a, _]) = small_nodes().await;
+    let (_handled, handle) = (a.worker::<Blob>("slow", secs(60)), a.handle(0, "slow"));
+    tokio::spawn(async move {
+        for _ in 0..3000 {
+            handle.tell_when_ready(blob()).await.unwrap();
+        }
+    });
+    sleep(secs(30)).await;
+    assert!(a.transport.used_memory() < a.transport.total_memory() / 2);
 }

@@ -53,7 +53,7 @@ impl<M: DeserializeOwned + Send + 'static> Target for ActorRef<M> {
             cbor::Sender::SameType => undecodable(format!("`{got}` cannot be decoded: {cause}")),
             cbor::Sender::Namesake => undecodable(format!("{}: {cause}", mismatch())),
         })?;
-        exposed.enqueue(self, message, sender, tell, arrival);
+        exposed.enqueue(actors, self, message, sender, tell, arrival);
         Ok(())
     }
 

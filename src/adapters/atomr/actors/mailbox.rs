@@ -6,22 +6,24 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Weak};
 
 use atomr_core::actor::{
     ActorPath, ActorRef, Address as AtomrAddress, RemoteRef, RemoteSystemMsg, Sender,
     SerializedMessage, UntypedActorRef,
 };
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task;
 use tokio::time::timeout;
 
+use super::Inner;
 use super::exposure::Exposed;
 use super::remote::RemoteActor;
 use crate::error::CallError;
 use crate::messaging::sink::Arrival;
 use crate::node_state::actor_tasks::ActorTask;
-use crate::node_state::memory::{Holder, SMALL_MESSAGE};
+use crate::node_state::memory::{Charge, Holder, SMALL_MESSAGE};
 use crate::peer::deadlock::GRACE;
 use crate::peer::inbound::deferred::Deferral;
 use crate::peer::outbound::outboxes::{MIN_WINDOW_BYTES, bytes_in_mailbox};
@@ -41,6 +43,8 @@ pub(super) struct Mailbox {
     state: Mutex<State>,
     /// Notified when messages are settled.
     settled: Notify,
+    /// Set while the actor was seen to have cloned the first entry's token. Its handler has returned when only the clone is left.
+    is_first_cloned: AtomicBool,
 }
 
 #[derive(Default)]
@@ -52,6 +56,10 @@ struct State {
     task: ActorTask,
     /// Whether the actor is known to keep clones of tokens.
     keeps_tokens: bool,
+    /// The entries before this number have waited behind a message that is finished.
+    waited_end: u64,
+    /// Whether the sweeper learns of the actor's end at once.
+    is_watched: bool,
     /// Whether a local sender has waited in vain since the last message was settled.
     is_stalled: bool,
 }
@@ -65,8 +73,15 @@ struct Entry {
 /// Who learns what becomes of a message.
 enum Origin {
     Peer(Deferral),
-    /// With the message, for its dead letter.
-    OwnNode(Box<RemoteTell>),
+    OwnNode(Box<Local>),
+}
+
+struct Local {
+    /// For its dead letter.
+    tell: RemoteTell,
+    _memory: Charge,
+    /// `None` if it was sent during the shutdown, which an actor that sends to itself would never let end.
+    _delays_shutdown: Option<watch::Receiver<()>>,
 }
 
 /// The actor that has sent a message.
@@ -86,6 +101,7 @@ impl Exposed {
     /// Puts the `message` of `tell` into the mailbox of `actor`, which is this one. Without an `arrival` it is from this node.
     pub(super) fn enqueue<M: Send + 'static>(
         self: &Arc<Self>,
+        actors: &Inner,
         actor: &ActorRef<M>,
         message: M,
         sender: RealSender,
@@ -98,7 +114,14 @@ impl Exposed {
                 let (number, deferred) = tells.next_deferred();
                 Origin::Peer(deferred.defer(&peer.inbound, number, bytes, &peer.memory.mailboxes))
             }
-            None => Origin::OwnNode(Box::new(RemoteTellRef::to_owned(tell))),
+            None => Origin::OwnNode(Box::new(Local {
+                tell: RemoteTellRef::to_owned(tell),
+                _memory: actors.local_messages.charge(bytes as u64),
+                _delays_shutdown: self
+                    .node
+                    .is_running()
+                    .then(|| self.node.local_messages.subscribe()),
+            })),
         };
         let _enqueuing = self.mailbox.enqueuing.lock();
         let mut state = self.mailbox.state.lock();
@@ -106,10 +129,14 @@ impl Exposed {
         let token = Arc::new(Token { exposed: Arc::clone(self), number, sender });
         state.entries.push_back(Entry { bytes, origin, token: Arc::downgrade(&token) });
         state.bytes += bytes;
-        if state.task == ActorTask::Uncounted {
-            self.set_task(&mut state, ActorTask::Unknown);
-        }
+        self.update_task(&mut state, |task| task.with_messages(true));
+        // Until the end is noticed, the tokens that the actor has passed on look like those of its mailbox.
+        let needs_watch =
+            state.entries.len() > 1 && !std::mem::replace(&mut state.is_watched, true);
         drop(state);
+        if needs_watch {
+            actors.sweeper.watch(self);
+        }
         actor.tell_from(message, token.into_sender());
     }
 
@@ -146,7 +173,8 @@ impl Exposed {
 
     /// Waits until a sender on this node may add a message. Cancel-safe.
     ///
-    /// An actor goes on once the mailbox has stalled, because that may be its own, or that of an actor which waits for it.
+    /// An actor goes on once the mailbox has stalled, because that may be its own, or that of an actor which waits for it. While
+    /// memory is short, it goes on only with one message for each further stall.
     pub(super) async fn wait_for_window(&self) {
         let window = MIN_WINDOW_BYTES.max(self.node.config.lane_budget / LOCAL_WINDOW_DIVISOR);
         let may_be_actor = || task::try_id().is_some_and(|id| self.node.actor_tasks.may_have(id));
@@ -154,12 +182,16 @@ impl Exposed {
             let settled = self.mailbox.settled.notified();
             {
                 let state = self.mailbox.state.lock();
-                if state.bytes < window || (state.is_stalled && may_be_actor()) {
+                let may_overfill = state.is_stalled && !self.node.memory.is_under_pressure();
+                if state.bytes < window || (may_overfill && may_be_actor()) {
                     return;
                 }
             }
             if timeout(GRACE, settled).await.is_err() {
                 self.mailbox.state.lock().is_stalled = true;
+                if may_be_actor() {
+                    return;
+                }
             }
         }
     }
@@ -167,37 +199,54 @@ impl Exposed {
     /// The actor has stopped. The tokens that are left are not in its mailbox, so it has taken their messages.
     pub(super) fn close_mailbox(&self) {
         let mut state = self.mailbox.state.lock();
-        self.set_task(&mut state, ActorTask::Uncounted);
+        self.update_task(&mut state, |_| ActorTask::default());
         let count = state.entries.len();
         self.settle(state, count, |_| Fate::Interrupted);
     }
 
-    fn set_task(&self, state: &mut State, task: ActorTask) {
-        if state.task != task {
-            self.node.actor_tasks.replace(std::mem::replace(&mut state.task, task), task);
+    /// Settles a message whose handler has returned, although the actor keeps a clone of its token.
+    pub(super) fn sweep_mailbox(&self) {
+        if !self.mailbox.is_first_cloned.load(Ordering::Relaxed) {
+            return;
         }
+        let state = self.mailbox.state.lock();
+        let is_left = state.entries.front().is_some_and(|first| first.token.strong_count() == 1);
+        // In this order, because an actor that has failed drops the token only after its end.
+        if is_left
+            && !self.actor.has_ended()
+            && self.mailbox.is_first_cloned.swap(false, Ordering::Relaxed)
+        {
+            self.settle(state, 1, |_| Fate::Handled);
+        }
+    }
+
+    fn update_task(&self, state: &mut State, change: impl FnOnce(ActorTask) -> ActorTask) {
+        let after = change(state.task);
+        self.node.actor_tasks.update(&mut state.task, after);
     }
 
     fn on_token_dropped(&self, number: u64) {
         let mut state = self.mailbox.state.lock();
         // How many entries there are up to its own.
         let Some(own) = (number + 1).checked_sub(state.first).map(|n| n as usize) else { return };
-        let task = task::try_id().map(ActorTask::Known);
+        let count = state.entries.len();
         if !self.actor.has_ended() {
             // An actor that keeps its latest sender drops this one for a clone of the next, whose own drop may never come.
-            let is_replaced =
+            let is_cloned =
                 state.entries.get(own).is_some_and(|next| next.token.strong_count() > 1);
-            state.keeps_tokens |= own > 1 || is_replaced;
-            task.into_iter().for_each(|task| self.set_task(&mut state, task));
-            return self.settle(state, own + usize::from(is_replaced), |_| Fate::Handled);
+            self.mailbox.is_first_cloned.store(is_cloned, Ordering::Relaxed);
+            state.keeps_tokens |= own > 1 || is_cloned;
+            state.waited_end = state.first + count as u64;
+            self.update_task(&mut state, ActorTask::with_caller);
+            return self.settle(state, own, |_| Fate::Handled);
         }
         let Some(earlier) = own.checked_sub(1) else { return };
-        // The actor's task drops the mailbox in order, and then the sender of a message on which the actor has failed. So this token is
-        // from the mailbox if a later one is left, unless it is a clone.
-        let count = state.entries.len();
-        let is_other_task = matches!(state.task, ActorTask::Known(_)) && task != Some(state.task);
-        let is_from_mailbox = earlier + 1 < count && !state.keeps_tokens && !is_other_task;
-        self.set_task(&mut state, ActorTask::Uncounted);
+        // The actor's task drops the mailbox in order, then the sender of a message on which the actor has failed, and then the clones
+        // that it has kept. So a token from the mailbox has later ones left, and has waited behind a failed or a finished message.
+        let has_waited = earlier == 1 || (earlier == 0 && number < state.waited_end);
+        let is_from_mailbox =
+            has_waited && own < count && !state.keeps_tokens && !state.task.excludes_caller();
+        self.update_task(&mut state, |_| ActorTask::default());
         self.settle(state, count, |index| match is_from_mailbox && index >= earlier {
             true => Fate::Unhandled,
             false => Fate::Interrupted,
@@ -218,7 +267,7 @@ impl Exposed {
             *bytes -= entry.bytes;
             match entry.origin {
                 Origin::Peer(deferral) => deferral.settle(fate),
-                Origin::OwnNode(tell) => lost.extend(CallError::of_fate(fate).zip(Some(tell))),
+                Origin::OwnNode(local) => lost.extend(CallError::of_fate(fate).zip(Some(local))),
             }
         }
         if entries.len() < entries.capacity() / 8 {
@@ -226,6 +275,8 @@ impl Exposed {
         }
         state.first += count as u64;
         state.is_stalled = false;
+        let has_messages = !state.entries.is_empty();
+        self.update_task(&mut state, |task| task.with_messages(has_messages));
         drop(state);
         self.mailbox.settled.notify_waiters();
         self.node.note_progress();
@@ -234,11 +285,11 @@ impl Exposed {
         }
     }
 
-    fn report_local(&self, lost: Vec<(CallError, Box<RemoteTell>)>) {
+    fn report_local(&self, lost: Vec<(CallError, Box<Local>)>) {
         let Some(actors) = self.exposed_by.upgrade() else { return };
         let actor = actors.remote(&actors.own, &self.path);
-        for (cause, tell) in lost {
-            actor.report(&tell.as_tell(), LostReason::HandlerFailed, cause);
+        for (cause, local) in lost {
+            actor.report(&local.tell.as_tell(), LostReason::HandlerFailed, cause);
         }
     }
 }

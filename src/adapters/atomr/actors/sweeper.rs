@@ -65,6 +65,7 @@ impl Sweeper {
         let mut state = self.0.lock();
         let ended = Vec::from_iter(state.actors.extract_if(.., |it| it.actor.has_ended()));
         let left = state.actors.len();
+        state.actors.iter().for_each(|exposed| exposed.sweep_mailbox());
         if let Some(sentry) = state.sentry.take_if(|_| left == 0) {
             sentry.stop();
         }
