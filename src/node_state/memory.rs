@@ -26,6 +26,7 @@ mod queue;
 mod tests;
 mod warning;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
 
@@ -105,7 +106,8 @@ pub(crate) struct Account {
     overdrafts: [Arc<Semaphore>; Class::COUNT],
     /// Has a permit if a charge has found no room since the warning last looked.
     denied: Notify,
-    holders: Mutex<Vec<Weak<Holder>>>,
+    /// By address.
+    holders: Mutex<BTreeMap<usize, Weak<Holder>>>,
     /// The charges of buffers that messages may share, by address and length.
     shared: Mutex<foldhash::HashMap<(usize, usize), Weak<Charge>>>,
 }

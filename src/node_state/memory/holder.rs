@@ -8,7 +8,6 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::{Account, Class, MESSAGE_FRACTION, Need, TOP_LEVEL, Usage, overdraft_bytes};
 use crate::node_state::decisions::log_decision;
-use crate::util::lists::push_pruning;
 use crate::util::text::escape_truncated;
 use crate::wire::address::Address;
 
@@ -51,8 +50,7 @@ impl Holder {
             held: AtomicU64::new(0),
             released: Notify::new(),
         });
-        let mut holders = account.holders.lock();
-        push_pruning(&mut holders, Arc::downgrade(&holder), |holder| holder.strong_count() > 0);
+        account.holders.lock().insert(Arc::as_ptr(&holder).addr(), Arc::downgrade(&holder));
         holder
     }
 
@@ -258,6 +256,12 @@ impl Holder {
                 account.usage.fell.notify_waiters();
             }
         }
+    }
+}
+
+impl Drop for Holder {
+    fn drop(&mut self) {
+        self.account.holders.lock().remove(&std::ptr::from_ref(self).addr());
     }
 }
 

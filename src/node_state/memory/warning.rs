@@ -36,9 +36,9 @@ impl Account {
     }
 
     fn warn(&self) {
-        let holders = self.holders.lock();
-        let largest = holders.iter().filter_map(Weak::upgrade).max_by_key(|holder| holder.held());
-        drop(holders);
+        // Collected first, because dropping a holder takes the lock.
+        let holders = Vec::from_iter(self.holders.lock().values().filter_map(Weak::upgrade));
+        let largest = holders.into_iter().max_by_key(|holder| holder.held());
         let Some(largest) = largest else { return };
         tracing::warn!(
             largest_holder = %largest,
