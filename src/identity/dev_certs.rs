@@ -103,7 +103,7 @@ impl Default for DevCertOptions {
     fn default() -> Self {
         let now = SystemTime::now();
         Self {
-            not_before: now - BACKDATED,
+            not_before: super::backdated(now, BACKDATED),
             not_after: now + NODE_VALIDITY,
             server_auth: true,
             client_auth: true,
@@ -128,7 +128,7 @@ impl DevCa {
         let key = KeyPair::generate_for(KEY_ALGORITHM).map_err(not_generated)?;
         let now = SystemTime::now();
         let not_after = now + CA_VALIDITY;
-        let mut params = params(now - BACKDATED, not_after)?;
+        let mut params = params(super::backdated(now, BACKDATED), not_after)?;
         params.distinguished_name.push(DnType::CommonName, name);
         // A certificate refers to its issuer by name. If two CAs had the same name, a peer would report a bad
         // signature instead of an unknown issuer, and people would look for the wrong fault.

@@ -362,6 +362,11 @@ impl fmt::Debug for Identity {
     }
 }
 
+/// When a new certificate begins. That is never before 1970, where a host without a clock starts, because webpki refuses such a date.
+fn backdated(now: SystemTime, by: std::time::Duration) -> SystemTime {
+    now.checked_sub(by).unwrap_or(now).max(SystemTime::UNIX_EPOCH)
+}
+
 /// Converts a certificate's date. One before 1601 becomes the start of that year, because Windows has no earlier `SystemTime`.
 pub fn system_time(date: ASN1Time) -> SystemTime {
     const YEAR_1601: i64 = -11_644_473_600;

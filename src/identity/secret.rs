@@ -14,7 +14,7 @@ use rcgen::{
 
 use super::dev_certs::names::subject_alt_names;
 use super::trust::{Bundle, Trust};
-use super::{Identity, IdentityError, Pem, ROLES, hex, pem, redact, sha256};
+use super::{Identity, IdentityError, Pem, ROLES, backdated, hex, pem, redact, sha256};
 use crate::util::text::SECRET_MARKER;
 
 const PREFIX: &str = "cqsecret1_";
@@ -60,7 +60,7 @@ const MAX_SECRETS: usize = 16;
 /// one, and the node trusts all of them. To rotate a secret without an outage, give all nodes `OLD NEW`, then `NEW OLD`, and then `NEW`.
 /// At each step, restart the node, or let it [watch the file](crate::ClusterTransport::watch_secret).
 ///
-/// Lines that begin with `#`, a byte order mark and UTF-16 are allowed. No function returns or prints the secret.
+/// Capitals, lines that begin with `#`, a byte order mark and UTF-16 are allowed. No function returns or prints the secret.
 #[derive(Clone, PartialEq, Eq)]
 #[doc(alias("token", "password", "psk", "cookie"))]
 pub struct ClusterSecret(Arc<[[u8; 32]]>);
@@ -162,7 +162,8 @@ impl ClusterSecret {
             derive_key(&self.0[0], &format!("node key {}", names.join(" "))).map_err(failed)?;
         let mut params = named("cluster node");
         params.subject_alt_names = subject_alt_names(names).map_err(failed)?;
-        (params.not_before, params.not_after) = ((now - VALIDITY).into(), (now + VALIDITY).into());
+        params.not_before = backdated(now, VALIDITY).into();
+        params.not_after = (now + VALIDITY).into();
         // By default rcgen derives it from the key, which stays the same.
         params.serial_number =
             Some(sha256(format!("{names:?} {now:?}").as_bytes())[..16].to_vec().into());
@@ -226,6 +227,7 @@ fn text_of(key: &[u8; 32]) -> String {
 }
 
 fn key_of(word: &str) -> Result<[u8; 32], &'static str> {
+    let word = word.to_ascii_lowercase();
     let Some(digits) = word.strip_prefix(PREFIX) else {
         return Err(match word.contains(SECRET_MARKER) {
             true => "it is in quotes, has other text in front, or is from a later release",
@@ -272,6 +274,24 @@ mod tests {
     use x509_parser::prelude::{FromDer, X509Certificate};
 
     use super::*;
+
+    #[test]
+    fn capitals_give_the_same_secret_and_are_not_shown() {
+        let text = ClusterSecret::generate().unwrap();
+        let capitals = text.to_uppercase();
+        assert_eq!(capitals.parse::<ClusterSecret>().unwrap(), text.parse().unwrap());
+        assert!(crate::util::text::holds_secret(capitals.as_bytes()));
+    }
+
+    #[test]
+    fn a_host_without_a_clock_starts_and_renews_when_the_clock_is_set() {
+        let secret: ClusterSecret = ClusterSecret::generate().unwrap().parse().unwrap();
+        for since_1970 in [Duration::ZERO, Duration::from_secs(20), VALIDITY] {
+            let identity =
+                secret.issue(&["a".into()], SystemTime::UNIX_EPOCH + since_1970).unwrap();
+            identity.reissued(SystemTime::now()).unwrap().unwrap().check_handshake().unwrap();
+        }
+    }
 
     #[test]
     fn derivation_is_that_of_the_specification() {

@@ -73,7 +73,7 @@ pub(crate) const SECRET_MARKER: &str = "cqsecret";
 /// Whether a text contains the beginning of a cluster secret.
 pub fn holds_secret(text: &[u8]) -> bool {
     text.windows(SECRET_MARKER.len() + 18).any(|window| {
-        window.starts_with(SECRET_MARKER.as_bytes())
+        window[..SECRET_MARKER.len()].eq_ignore_ascii_case(SECRET_MARKER.as_bytes())
             && window[SECRET_MARKER.len() + 2..].iter().all(u8::is_ascii_hexdigit)
     })
 }
