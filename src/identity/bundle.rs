@@ -18,7 +18,7 @@ const MAX_WARNINGS: usize = 8;
 /// What is wrong with a bundle that works.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Findings {
-    /// Parts that cannot be used, and may have held a CA or a CRL.
+    /// Parts that cannot be used, and may have held a CA.
     pub(super) damage: Vec<String>,
     /// Intact parts that do not restrict as they seem to.
     pub(super) doubts: Vec<String>,
@@ -27,13 +27,7 @@ pub(super) struct Findings {
     pub(super) expired_cas: Vec<String>,
 }
 
-/// The file's lists that can be applied. Reports the others to `unusable`.
-pub(super) fn parse_crls(file: &Pem, mut unusable: impl FnMut(&str)) -> Vec<Arc<Crl>> {
-    let parsed = file.crls().iter().map(Crl::parse);
-    parsed.filter_map(|crl| crl.map_err(&mut unusable).ok()).map(Arc::new).collect()
-}
-
-/// Reads the bundle for a node with `chain`.
+/// Reads the bundle for a node with `chain`. Fails if a revocation in it would have no effect.
 pub(super) fn load(
     file: &Pem,
     chain: &[CertificateDer<'static>],
@@ -41,14 +35,31 @@ pub(super) fn load(
 ) -> Result<(Trust, Findings), IdentityError> {
     let (roots, cas) = (Arc::new(file.roots()?), file.certificates()?);
     let place = file.place();
-    let not_applied = |why: &str| format!("{place}: a CRL is not applied: {why}");
-    let mut found = Findings { damage: file.problems().collect(), ..Findings::default() };
-    let crls = parse_crls(file, |why| found.damage.push(not_applied(why)));
+    let refused = |reason| IdentityError::Refused { place: place.into(), reason };
+    if let Some(problem) = file.lost_crl() {
+        return Err(refused(format!(
+            "{problem}. Otherwise a revocation in that part would be lost"
+        )));
+    }
+    let crls = file.crls().iter().map(|crl| Crl::parse(crl).map(Arc::new));
+    let crls = crls.collect::<Result<_, _>>();
+    let crls = crls.map_err(|why| refused(format!("a CRL cannot be applied: {why}")))?;
     let trust = Trust::new(Bundle { cas, roots, crls }, chain)?;
 
     let revocations: &Revocations = &trust.restrictions.revocations;
+    if let Some(crl) = revocations.crls.iter().find(|crl| revocations.has_bad_signature(crl)) {
+        return Err(refused(format!(
+            "a CRL cannot be applied: it is damaged, or signed by a different key than that of the CA {}. \
+             If that CA was re-keyed, add its new certificate to the bundle. Otherwise replace or remove the CRL",
+            crl.issuer_text
+        )));
+    }
     let doubt = |crl: &Arc<Crl>| Some(format!("{place}: {}", doubt_about(crl, revocations)?));
-    found.doubts.extend(revocations.crls.iter().filter_map(doubt));
+    let mut found = Findings {
+        damage: file.problems().collect(),
+        doubts: revocations.crls.iter().filter_map(doubt).collect(),
+        ..Findings::default()
+    };
 
     let own = chain.first().map(|leaf| PeerIdentity::read(leaf.clone()));
     let unattributed: Vec<_> = trust.restrictions.domains.unattributed().collect();
@@ -75,7 +86,6 @@ pub(super) fn load(
     if own.is_some_and(|own| own.spiffe_id().is_some()) {
         found.doubts.append(&mut found.unattributed_cas);
     }
-    found.damage.truncate(2 * MAX_WARNINGS);
     found.doubts.truncate(MAX_WARNINGS);
     Ok((trust, found))
 }
@@ -83,10 +93,6 @@ pub(super) fn load(
 fn doubt_about(crl: &Crl, known: &Revocations) -> Option<String> {
     let issuer = &crl.issuer_text;
     Some(match known.signer(crl) {
-        None if known.knows_issuer(crl) => format!(
-            "a CRL is not applied: it is signed by a different key than that of the CA {issuer}. If \
-             that CA was re-keyed, add its new certificate to the bundle. Otherwise remove the CRL"
-        ),
         None => format!(
             "the CRL of {issuer} belongs to no CA of the bundle, and may have no effect. Add that CA's certificate, or remove the CRL"
         ),

@@ -11,7 +11,7 @@ use x509_parser::prelude::{FromDer, ReasonCode};
 use x509_parser::revocation_list::CertificateRevocationList;
 
 use super::distinguished_name::DistinguishedName;
-use super::issuers::{Linked, Signature, serial, verify};
+use super::issuers::{Linked, Signature, authority_key_id, serial, verify};
 use crate::util::sync::Mutex;
 use crate::util::text::escape_truncated;
 
@@ -20,6 +20,7 @@ pub(super) struct Crl {
     pub(super) issuer: DistinguishedName,
     /// The issuer, for messages.
     pub(super) issuer_text: String,
+    pub(super) authority_key_id: Option<Vec<u8>>,
     pub(super) serials: HashSet<Box<[u8]>>,
     /// Its `thisUpdate`, in seconds since 1970.
     pub(super) issued: i64,
@@ -51,6 +52,7 @@ impl Crl {
             der: der.clone(),
             issuer: crl.issuer().into(),
             issuer_text: escape_truncated(&crl.issuer().to_string(), 200),
+            authority_key_id: authority_key_id(crl.extensions()),
             serials: revoked.map(|entry| serial(entry.raw_serial())).collect(),
             issued: crl.last_update().timestamp(),
             is_delta: crl

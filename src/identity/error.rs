@@ -200,7 +200,7 @@ pub enum IdentityError {
     },
 
     /// Peers with the same CA bundle would refuse the certificate: it is revoked, or has an algorithm, an extension or a name
-    /// that they do not accept.
+    /// that they do not accept. Or a CRL of the bundle is damaged or cannot be applied.
     #[error("{place}: {reason}")]
     #[non_exhaustive]
     Refused {

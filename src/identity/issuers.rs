@@ -34,6 +34,7 @@ pub(super) struct Linked {
     pub(super) serial: Box<[u8]>,
     /// Its `SubjectPublicKeyInfo` in DER.
     pub(super) key: Vec<u8>,
+    pub(super) key_id: Option<Vec<u8>>,
     authority_key_id: Option<Vec<u8>>,
     is_ca: bool,
     /// In seconds since 1970.
@@ -42,13 +43,18 @@ pub(super) struct Linked {
     constraints: [Option<Vec<u8>>; 5],
 }
 
+pub(super) fn authority_key_id(extensions: &[X509Extension<'_>]) -> Option<Vec<u8>> {
+    extensions.iter().find_map(|extension| match extension.parsed_extension() {
+        ParsedExtension::AuthorityKeyIdentifier(id) => Some(id.key_identifier.as_ref()?.0.to_vec()),
+        _ => None,
+    })
+}
+
 impl Linked {
     pub(super) fn parse(der: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
         let key_id = |extension: &X509Extension<'_>| match extension.parsed_extension() {
-            ParsedExtension::AuthorityKeyIdentifier(id) => {
-                Some(id.key_identifier.as_ref()?.0.to_vec())
-            }
+            ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0.to_vec()),
             _ => None,
         };
         let value_of =
@@ -59,7 +65,8 @@ impl Linked {
             issuer: parsed.issuer().into(),
             serial: serial(parsed.raw_serial()),
             key: parsed.public_key().raw.to_vec(),
-            authority_key_id: parsed.extensions().iter().find_map(key_id),
+            key_id: parsed.extensions().iter().find_map(key_id),
+            authority_key_id: authority_key_id(parsed.extensions()),
             is_ca: parsed.is_ca(),
             constraints: CONSTRAINTS.map(value_of),
             validity: parsed.validity().not_before.timestamp()

@@ -83,6 +83,11 @@ impl Pem {
         self.blocks.problems.iter().map(|problem| format!("{}: {problem}", self.place))
     }
 
+    /// The first part that cannot be read and may be a CRL.
+    pub(super) fn lost_crl(&self) -> Option<&str> {
+        self.blocks.lost_crl.as_deref()
+    }
+
     pub(super) fn crls(&self) -> &[CertificateRevocationListDer<'static>] {
         &self.blocks.crls
     }

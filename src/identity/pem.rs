@@ -59,6 +59,8 @@ pub struct Blocks {
     pub der: bool,
     /// The parts that cannot be read, each with its remedy.
     pub problems: Vec<String>,
+    /// The first of those that is or may hide a CRL.
+    pub(super) lost_crl: Option<String>,
 }
 
 impl Blocks {
@@ -139,8 +141,9 @@ impl Blocks {
         };
         let (comments, lines): (Vec<_>, Vec<_>) =
             text.split_inclusive(['\n', '\r']).partition(is_comment);
-        if comments.iter().any(|line| line.contains(BEGIN) && line.contains(END)) {
-            self.report(
+        for line in comments.iter().filter(|line| line.contains(BEGIN) && line.contains(END)) {
+            self.report_block(
+                line,
                 "a whole block is on a comment line: insert a line break before it, or remove it",
             );
         }
@@ -161,7 +164,7 @@ impl Blocks {
             return next;
         };
         if disabled {
-            self.report(format!(
+            self.report_block(label, format!(
                 "no line break before the BEGIN line of a {label}: insert one, or remove the block"
             ));
         } else if label == "ENCRYPTED PRIVATE KEY" || body.contains("Proc-Type: 4,ENCRYPTED") {
@@ -169,7 +172,10 @@ impl Blocks {
         } else if let Some(der) = decode(body) {
             self.add(label, der);
         } else {
-            self.report(format!("the block {label} is not valid base64: copy the file again"));
+            self.report_block(
+                label,
+                format!("the block {label} is not valid base64: copy the file again"),
+            );
         }
         &text[block.len() - after.len()..]
     }
@@ -180,7 +186,8 @@ impl Blocks {
         match if is_pkcs7 { "PKCS7" } else { label } {
             "CERTIFICATE" | "X509 CERTIFICATE" => self.certificates.push(der.into()),
             "TRUSTED CERTIFICATE" if is_one_sequence(&der) => self.certificates.push(der.into()),
-            "TRUSTED CERTIFICATE" => self.report(
+            "TRUSTED CERTIFICATE" => self.report_block(
+                label,
                 "a TRUSTED CERTIFICATE has trust settings that only OpenSSL knows: remove them with `openssl x509 -in FILE`",
             ),
             "PRIVATE KEY" => self.keys.push(PrivateKeyDer::Pkcs8(der.into())),
@@ -190,8 +197,8 @@ impl Blocks {
             // Tools write these beside keys and certificates, and they hold neither.
             "EC PARAMETERS" | "DH PARAMETERS" | "PUBLIC KEY" | "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => {}
             "PKCS7" | "CMS" => self.report("a block is PKCS #7: convert it with `openssl pkcs7 -print_certs -in FILE`"),
-            "OPENSSH PRIVATE KEY" => self.report("the key has OpenSSH's format: convert it with `ssh-keygen -p -m PKCS8 -f FILE`"),
-            _ => self.report(format!("the block {label} has an unknown type: remove it")),
+            "OPENSSH PRIVATE KEY" => self.report_block(label, "the key has OpenSSH's format: convert it with `ssh-keygen -p -m PKCS8 -f FILE`"),
+            _ => self.report_block(label, format!("the block {label} has an unknown type: remove it")),
         }
     }
 
@@ -200,8 +207,9 @@ impl Blocks {
         let is_binary =
             |c: char| c.is_ascii_control() && !c.is_ascii_whitespace() && !"\x1a\x1b".contains(c);
         let has_sequence = ["0\u{81}", "0\u{82}", "0\u{83}"].iter().any(|der| text.contains(der));
+        let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
         let is_bare =
-            |word: &str| word.len() >= 60 && word.starts_with('M') && decode(word).is_some();
+            |word: &str| word.len() >= 60 && word.starts_with('M') && word.bytes().all(is_base64);
         // cfssl prints a CRL as bare base64.
         let mut is_crl = |word: &str| {
             let is_one =
@@ -225,9 +233,19 @@ impl Blocks {
         }
     }
 
+    /// For a part that could be anything.
     fn report(&mut self, problem: impl Into<String>) {
-        if self.problems.len() < MAX_PROBLEMS {
-            self.problems.push(problem.into());
+        self.report_block("CRL", problem);
+    }
+
+    /// For a block that has both of its boundaries, so that its `label` says what it holds.
+    fn report_block(&mut self, label: &str, problem: impl Into<String>) {
+        let problem = problem.into();
+        if label.contains("CRL") {
+            self.lost_crl.get_or_insert_with(|| problem.clone());
+        }
+        if self.problems.len() < MAX_PROBLEMS && !self.problems.contains(&problem) {
+            self.problems.push(problem);
         }
     }
 }

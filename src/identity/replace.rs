@@ -33,7 +33,10 @@ impl Identity {
         let is_own = chain.is_some_and(|chain| chain == self.inner.chain);
         match is_own.then(|| self.inner.with_bundle(bundle, now)) {
             Some(Ok(inner)) => Self { inner: Arc::new(inner) },
-            _ => self.with_crls(&bundle::parse_crls(bundle, |_| {})),
+            _ => {
+                let intact = bundle.crls().iter().filter_map(|crl| Crl::parse(crl).ok());
+                self.with_crls(&Vec::from_iter(intact.map(Arc::new)))
+            }
         }
     }
 

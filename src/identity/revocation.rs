@@ -25,9 +25,12 @@ impl Revocations {
         self.cas.iter().find(|ca| crl.may_be_signed_by(ca))
     }
 
-    /// Whether a known CA has the name of the list's issuer.
-    pub(super) fn knows_issuer(&self, crl: &Crl) -> bool {
-        self.cas.iter().any(|ca| ca.subject == crl.issuer)
+    /// Whether the list names a known CA as its issuer, by name or by key identifier, but no known CA has signed it.
+    pub(super) fn has_bad_signature(&self, crl: &Crl) -> bool {
+        let is_named = |ca: &Linked| {
+            ca.subject == crl.issuer || ca.key_id.is_some() && ca.key_id == crl.authority_key_id
+        };
+        self.cas.iter().any(is_named) && self.signer(crl).is_none()
     }
 
     /// The complete lists with the same issuer and signer as `crl`.

@@ -108,8 +108,9 @@ fn a_node_takes_new_certificates_and_says_when_they_are_to_be_renewed() {
     write(&ca.issue_with(&["127.0.0.1", "new.test"], &options).unwrap());
     dir.write("ca.pem", ca.certificate().to_owned() + "-----BEGIN X509 CRL-----\nMIIB");
     node.until("the cut CRL", |text| {
-        text.contains("! CA bundle ca.pem: the block X509 CRL has no")
+        text.contains("were rejected: CA bundle ca.pem: the block X509 CRL has no")
     });
+    dir.write("ca.pem", ca.certificate());
     node.until("the new certificate", |text| text.contains("this node reloaded its certificate"));
     ping().expect(0).says(&["for 127.0.0.1, new.test valid until"]);
     node.until("that it expires", |text| {
@@ -120,6 +121,7 @@ fn a_node_takes_new_certificates_and_says_when_they_are_to_be_renewed() {
     dir.write("key.pem", ca.issue(&["127.0.0.1"]).unwrap().key);
     node.until("the refusal", |text| {
         text.contains("! the changed certificate files were rejected: ")
+            && text.contains("does not belong")
     });
     node.signal(Signal::TERM);
     assert_eq!(node.end().code(), Some(0));

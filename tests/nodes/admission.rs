@@ -59,8 +59,7 @@ async fn revokes(revoke: fn(&Ca, u64) -> String) {
     assert_eq!(problem(&strict.down().await, Side::Us), CertificateProblem::Revoked);
     refuses(&strict, &revoked, CertificateProblem::Revoked).await;
     assert!(strict.to(&good).is_connected());
-    let damaged = leaves[0].load(&bundle.replace("END X509", "")).unwrap();
-    assert!(strict.renew(&damaged).is_err(), "a damaged CRL lifts no revocation");
+    assert!(leaves[0].load(&bundle.replace("END X509", "")).is_err());
     let own = leaves[1].load(&bundle).unwrap_err().to_string();
     assert!(own.contains("revoked"), "{own}");
 }

@@ -55,10 +55,8 @@ fn issuer_names_compare_as_rfc_5280_says() {
 #[test]
 fn a_crl_of_no_ca_is_a_warning() {
     let ca = Ca::new("ca");
-    for crl in [Ca::new("other").revoke(2), ca.crl([2], named("other".into()))] {
-        let identity = ca.issue(&[HOST], serial(2)).load(&(ca.pem() + &crl)).unwrap();
-        assert!(identity.warnings()[0].contains("CRL of CN=other belongs to no CA"));
-    }
+    let identity = ca.issue(&[HOST], serial(2)).load(&(ca.pem() + &Ca::new("other").revoke(2)));
+    assert!(identity.unwrap().warnings()[0].contains("CRL of CN=other belongs to no CA"));
     // The node's own intermediate is known.
     let middle = ca.intermediate(|_| {});
     let leaf = middle.issue(&[HOST], serial(1)).with(&middle);
@@ -75,8 +73,8 @@ fn a_rekeyed_intermediate_revokes_for_its_old_key() {
 
     let apart = [root.pem(), other_root.pem(), stranger.pem(), stranger.revoke(2)].concat();
     assert_eq!(leaf.load(&apart).unwrap().warnings(), [""; 0]);
-    let unknown_signer = leaf.load(&(root.pem() + &new.revoke(2))).unwrap();
-    assert!(unknown_signer.warnings()[0].contains("re-keyed"));
+    let unknown_signer = leaf.load(&(root.pem() + &new.revoke(2))).unwrap_err();
+    assert!(unknown_signer.to_string().contains("re-keyed"));
 }
 
 #[test]
@@ -113,29 +111,45 @@ fn a_revoked_intermediate_counts_unless_its_issuer_has_replaced_it() {
 }
 
 #[test]
-fn a_cut_crl_is_reported_wherever_it_is_cut() {
+fn no_damage_to_a_crl_admits_the_revoked_node() {
     let ca = Ca::new("ca");
     let (leaf, pem) = (ca.issue(&[HOST], serial(2)), ca.revoke(2));
-    for (crl, least) in [(pem.trim().as_bytes().to_vec(), 1), (der(&pem), 2)] {
-        for len in least..=crl.len() {
-            let bundle = [ca.pem().as_bytes(), &crl[..len]].concat();
-            match Identity::from_pem(leaf.chain.as_bytes(), leaf.key.as_bytes(), &bundle) {
-                Ok(identity) => {
-                    assert!(len < crl.len() && !identity.warnings().is_empty(), "{len}")
-                }
-                Err(error) => assert!(error.to_string().contains("is revoked"), "{len}: {error}"),
-            }
-        }
+    let assert_refused = |crl: &[u8], what: String| {
+        let bundle = [ca.pem().as_bytes(), crl].concat();
+        let loaded = Identity::from_pem(leaf.chain.as_bytes(), leaf.key.as_bytes(), &bundle);
+        assert!(loaded.is_err(), "{what}");
+    };
+    let (der, bare) = (der(&pem), STANDARD.encode(der(&pem)));
+    // Anything shorter is a comment.
+    for (crl, least) in [(pem.as_bytes(), 1), (&der, 2), (bare.as_bytes(), 60)] {
+        (least..=crl.len()).for_each(|len| assert_refused(&crl[..len], format!("cut at {len}")));
+    }
+    for line in pem.lines() {
+        assert_refused(pem.replace(line, "").as_bytes(), format!("without {line}"));
+    }
+    for at in 0..der.len() {
+        let mut flipped = der.clone();
+        flipped[at] ^= 1;
+        assert_refused(&flipped, format!("a wrong bit at {at}"));
     }
 }
 
 #[test]
-fn what_a_download_leaves_applies_or_is_named() {
+fn a_crl_applies_as_editors_save_it() {
+    let ca = Ca::new("ca");
+    let (leaf, crl) = (ca.issue(&[HOST], serial(2)), ca.revoke(2));
+    for saved in [crl.replace('\n', "\r\n"), format!("# May\n{crl}# end"), crl.trim().into()] {
+        assert!(is_revoked(&leaf, &(ca.pem() + &saved)), "{saved}");
+    }
+}
+
+#[test]
+fn what_a_download_leaves_applies_or_is_refused() {
     let ca = Ca::new("ca");
     let leaf = ca.issue(&[HOST], serial(2));
     assert!(is_revoked(&leaf, &(ca.pem() + &STANDARD.encode(der(&ca.revoke(2))) + "\n")));
     for text in ["<!DOCTYPE html>\n<HTML>404</HTML>\n", "Certificate Revocation List (CRL):\n"] {
-        assert_eq!(leaf.load(&(ca.pem() + text)).unwrap().warnings().len(), 1, "{text}");
+        assert!(leaf.load(&(ca.pem() + text)).is_err(), "{text}");
     }
 }
 
@@ -156,21 +170,21 @@ async fn a_lost_crl_is_reported_unless_it_has_a_successor_or_its_ca_is_gone() {
     let (first, second, theirs) = (ca.revoke(8), ca.revoke(9), namesake.revoke(7));
     let full = [ca.pem(), namesake.pem(), first.clone(), second.clone(), theirs.clone()];
     for (without, more, warning) in [
-        (3, String::new(), Some("was removed")),
-        (4, String::new(), Some("was removed")),
-        (3, ca.revoke(6), None),
-        (1, String::new(), Some("remove the CRL")),
+        (&[3][..], String::new(), Some("was removed")),
+        (&[4], String::new(), Some("was removed")),
+        (&[3], ca.revoke(6), None),
+        (&[1, 4], String::new(), None),
     ] {
         let mut node = bed.node(&leaf.load(&full.concat()).unwrap(), |c| c);
         let mut parts = full.clone();
-        parts[without] = more;
+        without.iter().for_each(|part| parts[*part].clone_from(&more));
         node.renew(&leaf.load(&parts.concat()).unwrap()).unwrap();
         let said = node.events_so_far().await.into_iter().find_map(|event| match event {
             Event::IdentityWarning { warning, .. } => Some(warning),
             _ => None,
         });
-        assert_eq!(said.is_some(), warning.is_some(), "{without}: {said:?}");
-        assert!(said.unwrap_or_default().contains(warning.unwrap_or_default()), "{without}");
+        assert_eq!(said.is_some(), warning.is_some(), "{without:?}: {said:?}");
+        assert!(said.unwrap_or_default().contains(warning.unwrap_or_default()), "{without:?}");
     }
 }
 
@@ -255,9 +269,9 @@ async fn a_damaged_reload_is_reported_and_lifts_no_revocation() {
 
     it.write_bundle(&[&crl, cut]);
     it.assert_peer_is_out().await;
-    // The same warning as before, and the working list is gone.
+    // The same damage as before, and the working list is gone.
     it.write_bundle(&[cut]);
-    it.complaint().await;
+    tokio::time::sleep(5 * PERIOD).await;
     it.assert_peer_is_out().await;
 
     it.write_bundle(&[]);

@@ -60,25 +60,26 @@ fn each_form_loads_in_each_file_and_as_the_second_ca_of_a_bundle() {
 }
 
 #[test]
-fn an_unreadable_part_of_a_working_bundle_is_a_warning_with_its_remedy() {
+fn an_unreadable_part_of_a_bundle_is_named_and_refused_if_it_may_be_a_crl() {
     let (ca, other) = (Ca::new("ca"), Ca::new("other"));
     let leaf = ca.issue(&["a.test"], |_| {});
     let der = CertificateDer::from_pem_slice(other.pem().as_bytes()).unwrap();
-    for (part, remedy) in [
-        (der.to_vec(), "openssl x509 -inform der"),
-        (STANDARD.encode(other.pem()).into(), "base64 -d"),
-        (other.pem().replace("CERTIFICATE", "PKCS7").into(), "openssl pkcs7"),
-        (other.pem().replace("-----BEGIN", "----BEGIN").into(), "no intact BEGIN line"),
-        (format!("# new {}", other.pem().replace('\n', " ")).into(), "on a comment line"),
-        (Ca::new("ca").revoke(7).into(), "a CRL is not applied"),
+    let as_comment = |pem: String| format!("# new {}", pem.replace('\n', " ")).into();
+    for (part, remedy, is_refused) in [
+        (der.to_vec(), "openssl x509 -inform der", true),
+        (STANDARD.encode(other.pem()).into(), "base64 -d", true),
+        (other.pem().replace("CERTIFICATE", "PKCS7").into(), "openssl pkcs7", true),
+        (other.pem().replace("-----BEGIN", "----BEGIN").into(), "no intact BEGIN line", true),
+        (Ca::new("ca").revoke(7).into(), "a CRL cannot be applied", true),
+        (as_comment(ca.revoke(7)), "on a comment line", true),
+        (as_comment(other.pem()), "on a comment line", false),
+        (other.pem().replace("\nM", "\n?").into(), "not valid base64", false),
     ] {
         let bundle = [ca.pem().as_bytes(), &part].concat();
-        let identity = Identity::from_pem(leaf.chain.as_bytes(), leaf.key.as_bytes(), &bundle);
-        let warnings = identity.unwrap().warnings().join("\n");
-        assert!(
-            warnings.contains(remedy) && warnings.contains("CA bundle"),
-            "{remedy}: {warnings}"
-        );
+        let loaded = Identity::from_pem(leaf.chain.as_bytes(), leaf.key.as_bytes(), &bundle);
+        assert_eq!(loaded.is_err(), is_refused, "{remedy}");
+        let said = loaded.map_or_else(|error| error.to_string(), |it| it.warnings().join("\n"));
+        assert!(said.contains(remedy) && said.contains("CA bundle"), "{remedy}: {said}");
     }
 }
 

@@ -37,7 +37,7 @@ pub(super) enum Kind {
 impl Contents {
     pub(super) fn read(path: &Path) -> Self {
         let bytes = read_file(path);
-        let Blocks { certificates, crls, keys, encrypted, labels, der, problems } =
+        let Blocks { certificates, crls, keys, encrypted, labels, der, problems, .. } =
             Blocks::read(bytes.as_deref().unwrap_or_default());
         let problem = match bytes {
             Ok(_) => problems.first().map(|problem| format!("is not valid PEM: {problem}")),
