@@ -297,9 +297,10 @@ pub(crate) async fn panic_or_abort_is_no_clean_end(net: impl Net) {
                 }
                 match &*how {
                     "panic" => panic!("on purpose"),
-                    "abort while idle" => (out.fail_on_drop(), pending::<()>().await).1,
+                    "abort while idle" => pending().await,
+                    "return early" => {}
                     "fail is cancelled" => drop(out.fail(&how)),
-                    "finish" => out.fail_on_drop().finish().await.unwrap(),
+                    "finish" => out.finish().await.unwrap(),
                     _ => loop {
                         out.send(&"x".repeat(100_000)).await.unwrap();
                     },
@@ -308,9 +309,14 @@ pub(crate) async fn panic_or_abort_is_no_clean_end(net: impl Net) {
             spawned.send(task).map_err(|error| error.to_string())
         });
         ten.unwrap();
-        for how in
-            ["panic", "abort while idle", "abort while sending", "fail is cancelled", "finish"]
-        {
+        for how in [
+            "panic",
+            "return early",
+            "abort while idle",
+            "abort while sending",
+            "fail is cancelled",
+            "finish",
+        ] {
             let (_items, mut received) = TEN.open(&a, b.address(), &how.into()).await.unwrap();
             for _ in 0..3 {
                 received.recv().await.unwrap().unwrap();

@@ -117,9 +117,9 @@ impl<Q, T, R, E> Duplex<Q, T, R, E> {
     /// node alive. Capture the result of [`downgrade`](ClusterTransport::downgrade) instead.
     ///
     /// # The end of the handler's items
-    /// If the handler returns an error, its items end at once with that error. Otherwise they end when the handler has returned
-    /// and its sender is dropped, so a task that it has spawned may continue to send. If that task panics, the caller gets an
-    /// error. To report an aborted task as an error too, call [`fail_on_drop`](ItemSender::fail_on_drop).
+    /// If the handler returns an error, its items end at once with that error. Otherwise they end when it returns.
+    /// If it has moved its sender into another task, they end when that task has called [`finish`](ItemSender::finish) too. The
+    /// caller gets an error if that task drops the sender instead.
     ///
     /// # Cancellation
     /// The handler is cancelled if the deadline passes, the connection ends, or the caller drops both its sender and its
@@ -152,7 +152,7 @@ impl<Q, T, R, E> Duplex<Q, T, R, E> {
                     let last = last(&node, handling.await.map(|()| None::<()>))?;
                     if last.1.is_ok() && !dropped.ends_cleanly(monitor).await {
                         return Err(CallError::Failed(
-                            "the sender of its items was dropped before their end".into(),
+                            "its items are incomplete: their sender was dropped without a call of `ItemSender::finish`".into(),
                         ));
                     }
                     Ok(last)

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::{FutureExt, OptionFuture};
 use serde::Serialize;
 use tokio::sync::oneshot;
+use tokio::task;
 use tokio::time::sleep;
 
 use crate::backend::StreamMonitor;
@@ -53,13 +54,8 @@ impl Outflow {
 /// **The caller** must end its items with [`finish`](Self::finish). If it drops its sender without that, the handler gets an
 /// error instead of the end of the stream.
 ///
-/// **The handler's** items end when it returns. It may also move its sender into a task and return, and then the items end when
-/// that task drops the sender.
-///
-/// The caller gets an error if that task drops the sender in a panic. It also gets one if the task's last [`send`](Self::send)
-/// was cancelled, because that looks like an aborted task. So call `finish` to end cleanly after a cancelled send. Use
-/// [`fail_on_drop`](Self::fail_on_drop) if the task may be aborted at any other `.await`, or if it shares the sender with other
-/// tasks.
+/// **The handler's** items end when it returns. It may also move its sender into another task, and then that task must call
+/// `finish` too. So the caller gets an error if the task returns early, panics or is aborted.
 #[must_use = "dropping it without `finish` cancels the stream"]
 pub struct ItemSender<T, E = String> {
     outflow: Outflow,
@@ -69,39 +65,38 @@ pub struct ItemSender<T, E = String> {
     types: PhantomData<fn(T)>,
 }
 
-/// What it means if a handler's sender is dropped now.
-#[derive(Clone, Copy, PartialEq)]
-enum End {
-    Clean,
-    /// Its last send was cancelled, as when its task is aborted there.
-    Interrupted,
-    Broken,
+/// Tells a handler's task when its sender is gone. It sends only if the items are complete.
+struct Report {
+    complete: Option<oneshot::Sender<()>>,
+    /// The handler's task, whose result says whether the items are complete. `None` if only `finish` may say so.
+    handler: Option<task::Id>,
 }
 
-/// Tells a handler's task when its sender is gone, and how.
-struct Report(End, Option<oneshot::Sender<End>>);
-
-impl Drop for Report {
-    fn drop(&mut self) {
-        let end = if std::thread::panicking() { End::Broken } else { self.0 };
-        self.1.take().map(|report| report.send(end));
+impl Report {
+    fn finish(&mut self) {
+        self.complete.take().map(|complete| complete.send(()));
     }
 }
 
-pub(super) struct Dropped(oneshot::Receiver<End>);
+impl Drop for Report {
+    fn drop(&mut self) {
+        if self.handler.is_some() && self.handler == task::try_id() && !std::thread::panicking() {
+            self.finish();
+        }
+    }
+}
+
+pub(super) struct Dropped(oneshot::Receiver<()>);
 
 impl Dropped {
-    /// Waits until the sender is gone. Call this when the handler has returned `Ok`, which covers any send that it has cancelled.
+    /// Waits until the sender is gone. Call this when the handler has returned `Ok`.
     ///
     /// Gives up soon after the stream has ended, because the application may keep the sender for ever.
-    pub(super) async fn ends_cleanly(mut self, monitor: Option<Arc<dyn StreamMonitor>>) -> bool {
-        if let Ok(end) = self.0.try_recv() {
-            return end != End::Broken;
-        }
+    pub(super) async fn ends_cleanly(self, monitor: Option<Arc<dyn StreamMonitor>>) -> bool {
         let ends = OptionFuture::from(monitor.map(StreamMonitor::ends));
         tokio::select! {
             biased;
-            end = self.0 => end == Ok(End::Clean),
+            end = self.0 => end.is_ok(),
             () = ends.then(|_| sleep(DEFAULT_TIMEOUT)) => true,
         }
     }
@@ -112,25 +107,17 @@ impl<T, E> ItemSender<T, E> {
         Self { outflow, errors, of_handler: None, last_send: None, types: PhantomData }
     }
 
+    /// Call this in the handler's task.
     pub(super) fn of_handler(outflow: Outflow, errors: Errors<E>) -> (Self, Dropped) {
         let (report, dropped) = oneshot::channel();
-        let of_handler = Some(Report(End::Clean, Some(report)));
+        let of_handler = Some(Report { complete: Some(report), handler: task::try_id() });
         (Self { of_handler, ..Self::new(outflow, errors) }, Dropped(dropped))
     }
 
-    fn set_end(&mut self, end: End, unless: Option<End>) {
-        self.of_handler
-            .iter_mut()
-            .filter(|report| Some(report.0) != unless)
-            .for_each(|report| report.0 = end);
-    }
-
-    /// Makes a handler's sender end the items with an error if it is dropped without [`finish`](Self::finish). A caller's
-    /// sender always behaves like this.
-    ///
-    /// Use it in a task that may be aborted, because the sender cannot distinguish an abort from the task's normal end.
+    /// Makes the items end with an error if even the handler itself drops its sender without [`finish`](Self::finish), and then
+    /// returns `Ok`. Use it if the sender belongs to a future that the handler may cancel, as in `select!`.
     pub fn fail_on_drop(mut self) -> Self {
-        self.set_end(End::Broken, None);
+        self.of_handler.iter_mut().for_each(|report| report.handler = None);
         self
     }
 
@@ -159,14 +146,12 @@ impl<T, E> ItemSender<T, E> {
     {
         let frame = encode_value(Kind::Item, item);
         async {
-            self.set_end(End::Interrupted, Some(End::Broken));
             let sent = async {
                 let sent = self.outflow.send(frame?).await;
                 self.last_send.iter().for_each(|last| last.set(sent.is_ok()));
                 sent
             }
             .await;
-            self.set_end(End::Clean, Some(End::Broken));
             sent.map_err(|error| self.errors.of(error))
         }
     }
@@ -182,8 +167,8 @@ impl<T, E> ItemSender<T, E> {
     /// # Errors
     /// Fails if the stream ends before the other node has received all items.
     pub async fn finish(mut self) -> Result<(), MethodError<E>> {
-        if self.of_handler.is_some() {
-            self.set_end(End::Clean, None);
+        if let Some(report) = &mut self.of_handler {
+            report.finish();
             return Ok(());
         }
         self.outflow.finish(Bytes::new()).await.map_err(|error| {
