@@ -307,6 +307,9 @@ impl LowDelay {
         }
         if is_overcrowded {
             let sending = self.pacer.rate().min(self.delays.competition.rate);
+            if !self.crowd.is_member() {
+                self.delays.on_caution();
+            }
             return self.lower(now, AFTER_LOSS * sending, Growth::Steps(1.0));
         }
         if self.delays.competition.is_present && now < self.lowered + CONTESTED_LOSS_INTERVAL {

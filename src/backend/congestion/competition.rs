@@ -80,9 +80,13 @@ impl Competition {
         self.standing.stood > MAX_STOOD_ALONE
     }
 
-    /// Whether the flow competes, and is fast enough to probe.
-    pub(super) fn is_probed(&self) -> bool {
-        self.is_present && self.rate >= MIN_RATE
+    /// Whether the flow competes, is fast enough to probe, and its probes have not ruled out a queue.
+    pub(super) fn may_find_queue(&self) -> bool {
+        self.is_present && self.rate >= MIN_RATE && !self.has_found_no_queue()
+    }
+
+    pub(super) fn has_found_no_queue(&self) -> bool {
+        self.prober.bottleneck.is_some_and(|link| !link.has_queue)
     }
 
     /// Whether probes have shown that no other flow uses much of the link.
@@ -96,7 +100,7 @@ impl Competition {
 
     /// Whether they have shown that the delay is no queue.
     pub(super) fn has_idle_link(&self) -> bool {
-        self.has_share(LARGE_SHARE) && self.prober.bottleneck.is_some_and(|link| !link.has_queue)
+        self.has_share(LARGE_SHARE) && self.has_found_no_queue()
     }
 
     /// Whether to send at half the rate now.

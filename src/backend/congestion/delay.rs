@@ -273,15 +273,28 @@ impl Delays {
 
     /// A decrease is over, and has left this delay.
     pub(super) fn set_base(&mut self, sample: Sample) {
-        let growth = self.base - std::mem::replace(&mut self.base_at_decrease, self.base);
+        self.compare_bases(self.base);
+        (self.base, self.base_age, self.overflowed) = (sample.delay, 0.0, false);
+    }
+
+    /// A cautious flow has slowed down for a loss, which takes the place of a decrease.
+    pub(super) fn on_caution(&mut self) {
+        if let Some((_, last)) = self.last.filter(|_| self.competition.has_found_no_queue()) {
+            self.compare_bases(last.delay);
+        }
+    }
+
+    /// Takes the delay for that of a longer route if it is the same as after the last decreases.
+    fn compare_bases(&mut self, base: f64) {
+        let growth = base - std::mem::replace(&mut self.base_at_decrease, base);
         self.same_bases = if growth.abs() < FLAT { SAME_BASES.min(self.same_bases + 1) } else { 0 };
         // A full buffer is as steady, but probes tell it from a route.
-        let is_steady = self.same_bases >= SAME_BASES && !self.competition.is_probed();
-        if is_steady && self.others_queue() > TOLERANCE {
+        let is_steady = self.same_bases >= SAME_BASES && !self.competition.may_find_queue();
+        if is_steady && self.queue(base) > TOLERANCE {
+            self.base = base;
             self.adopt_route();
             self.competition = Competition::default();
         }
-        (self.base, self.base_age, self.overflowed) = (sample.delay, 0.0, false);
     }
 
     /// The base is the delay of a longer route.

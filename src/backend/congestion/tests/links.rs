@@ -185,6 +185,19 @@ fn a_longer_route_costs_no_rate() {
     assert!(delay < ms(30), "{delay:?}");
 }
 
+/// Behind the longer delay, each random loss looks like an overflow. With some seeds the flow becomes cautious too.
+#[test]
+fn a_longer_route_with_random_loss_costs_no_rate() {
+    for (loss, rtt_ms, seed) in
+        [(0.012, 40, 3), (0.012, 40, 4), (0.012, 40, 13), (0.005, 100, 5), (0.03, 20, 6)]
+    {
+        let pipes = [(); 2].map(|()| Pipe { loss, ..link(40.0, 1, 1_000_000) });
+        let model = Model::new(pipes, seed).change(3, move |pipe| pipe.delay = ms(rtt_ms) / 2);
+        let share = share(&model.connect(ours(0), quiet()).run(18), 0, 40.0, 15, 18);
+        assert!(share > 0.8, "seed {seed}: {share}");
+    }
+}
+
 #[test]
 fn the_startup_overshoots_little_more_than_what_the_path_holds() {
     // 100 ms of queue fit. 18 ms are inevitable, because a queue shows a round trip after it has begun.
