@@ -54,6 +54,9 @@ const WAIT_STEPS: u64 = 128;
 /// passes the holders that have much.
 const MESSAGE_FRACTION: u64 = 512;
 
+/// A holder that has at most this fraction of the total has not caused a shortage.
+const LITTLE_FRACTION: u64 = 1024;
+
 /// What happens without the memory. The value is the level up to which a holder may have any amount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Need {
@@ -78,10 +81,12 @@ pub(crate) enum Class {
     Request(Tier),
     /// A response or a stream's item, which a task of the node receives. It is charged only until it is complete.
     Arriving,
+    /// A feed's item that its subscriber waits for, until it is written.
+    Demanded,
 }
 
 impl Class {
-    const COUNT: usize = 8 + MAX_DEPTH as usize;
+    const COUNT: usize = 9 + MAX_DEPTH as usize;
 
     fn index(self) -> usize {
         match self {
@@ -92,7 +97,8 @@ impl Class {
             Self::Arriving => 4,
             Self::Request(Tier::Reserved) => 5,
             Self::Request(Tier::Spare) => 6,
-            Self::Request(Tier::Depth(depth)) => 7 + depth as usize,
+            Self::Demanded => 7,
+            Self::Request(Tier::Depth(depth)) => 8 + depth as usize,
         }
     }
 }
@@ -194,6 +200,10 @@ impl Account {
 
     pub(crate) fn is_nearly_full(&self) -> bool {
         self.usage.used.load(Relaxed) > self.nearly_full_at()
+    }
+
+    fn is_little(&self, bytes: u64) -> bool {
+        bytes <= self.total / LITTLE_FRACTION
     }
 
     fn wait_step(&self, bytes: u64) -> u64 {

@@ -191,6 +191,18 @@ pub enum Event {
         /// Which file, what is wrong with it, and what to do.
         warning: String,
     },
+    /// A subscription to a [counted](crate::Feed::counted) feed of this node has ended, and the subscriber has not taken all items.
+    #[non_exhaustive]
+    ItemsNotTaken {
+        /// The subscriber.
+        peer: Address,
+        /// The feed's name.
+        feed: String,
+        /// How many items the handler's stream has yielded.
+        yielded: u64,
+        /// The subscriber's application has taken so many of the first items. `None` if the subscriber could not say, as after a crash.
+        taken: Option<u64>,
+    },
     /// The connection to the peer has switched between UDP and TCP, or the first connection to it runs over TCP. This event
     /// follows [`PeerUp`](Event::PeerUp).
     #[non_exhaustive]

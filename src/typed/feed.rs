@@ -82,11 +82,12 @@ use crate::wire::bidi::Tier;
 pub struct Feed<Q, T, E = String> {
     name: &'static str,
     finite: bool,
+    counted: bool,
     read_ahead: Option<usize>,
     types: PhantomData<fn(Q, T, E)>,
 }
 
-declaration!(Feed<Q, T, E> is Feed, finite: false, read_ahead: None);
+declaration!(Feed<Q, T, E> is Feed, finite: false, counted: false, read_ahead: None);
 
 impl<Q, T, E> Feed<Q, T, E> {
     /// Declares that the handler's streams end by themselves, as the rows of a query do.
@@ -120,10 +121,20 @@ impl<Q, T, E> Feed<Q, T, E> {
         Self { finite: true, ..self }
     }
 
+    /// Makes the server emit [`Event::ItemsNotTaken`](crate::Event::ItemsNotTaken) for each subscription that ends before the
+    /// subscriber's application has taken all items that the handler's stream has yielded. Both nodes must declare it.
+    ///
+    /// The server then keeps a subscription until the subscriber has read or dropped it. A subscriber that shuts down gets no
+    /// further item, not even one that has arrived, unless the feed is [`finite`](Self::finite).
+    #[must_use]
+    pub const fn counted(self) -> Self {
+        Self { counted: true, ..self }
+    }
+
     /// Limits how far the sender gets ahead of a slow reader, in bytes of encoded items. By default that is 4 MiB, or more if the path
     /// needs it.
     ///
-    /// The server's declaration decides. Set a small value if subscribers [share a queue](crate::manual::guide#feeds).
+    /// The server's declaration decides.
     /// The stream's rate is at most `bytes` per RTT. The buffers of both nodes may together hold twice `bytes`, 32 KiB and two further
     /// items.
     #[must_use]
@@ -170,7 +181,7 @@ impl<Q, T, E> Feed<Q, T, E> {
     where
         E: DeserializeOwned,
     {
-        let shape = Shape::Feed { finite: self.finite };
+        let shape = Shape::Feed { finite: self.finite, counted: self.counted };
         Opening::new(self.name, shape, (node, to), request, |opened, errors| {
             Subscription(ItemReceiver::new(opened.inflow, errors))
         })
@@ -296,7 +307,7 @@ impl<Q, T, E> Feed<Q, T, E> {
                 })
             })
         };
-        let handler = FeedHandler { handle: Box::new(handle) };
+        let handler = FeedHandler { is_counted: self.counted, handle: Box::new(handle) };
         node.handlers().feeds.set(RequestKind::Feed, self.name, handler)
     }
 }

@@ -61,7 +61,7 @@ pub(super) struct Opened {
 
 #[derive(Clone, Copy)]
 pub(super) enum Shape {
-    Feed { finite: bool },
+    Feed { finite: bool, counted: bool },
     Stream { read_ahead: Option<usize> },
 }
 
@@ -244,8 +244,8 @@ impl Plan {
         let send_by = by.min(after(DEFAULT_TIMEOUT));
         let request = Request { peer: peer.clone(), name, frame, context, tier, send_by };
         let sending = async {
-            let Shape::Feed { finite } = self.shape else { return request.send().await };
-            let reader = subscriber::subscribe(request, finite);
+            let Shape::Feed { finite, counted } = self.shape else { return request.send().await };
+            let reader = subscriber::subscribe(request, finite, counted);
             Ok((reader.await?, FrameWriter::new(None, &peer.0)))
         };
         let sending = async { Watch::sending(unsent, self.choice).run(sending).await? };

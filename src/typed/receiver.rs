@@ -123,7 +123,10 @@ impl Inflow {
     /// The next item, if it is [borrowed](crate::wire::items::Run::inner_item) and needs no [`poll`](Self::poll).
     #[inline]
     fn buffered_item(&mut self) -> Option<&[u8]> {
-        let (reader, _) = self.open.as_mut().filter(|(_, watch)| !watch.is_expired())?;
+        let (reader, _) = self
+            .open
+            .as_mut()
+            .filter(|(reader, watch)| !watch.is_expired() && reader.taken.is_none())?;
         reader.count_read();
         reader.run.inner_item()
     }

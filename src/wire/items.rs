@@ -37,6 +37,8 @@ pub(crate) enum Kind {
     Paused = 14,
     /// The subscriber's application has read up to a [`Paused`](Self::Paused) frame, and waits for the next one.
     Demand = 15,
+    /// The subscriber's last frame, with the number of items that its application has taken.
+    Taken = 16,
 }
 
 impl Kind {
@@ -56,6 +58,7 @@ impl Kind {
             13 => Self::DeadlinePassed,
             14 => Self::Paused,
             15 => Self::Demand,
+            16 => Self::Taken,
             _ => return None,
         })
     }

@@ -8,6 +8,8 @@
 mod application;
 mod bursts;
 mod compare;
+mod counted;
+mod crowds;
 mod fans;
 mod faults;
 mod feeds;

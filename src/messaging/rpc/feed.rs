@@ -10,5 +10,6 @@ pub(crate) mod pushed;
 pub(crate) mod server;
 mod slow_polls;
 mod source;
+pub(crate) mod taken;
 
 pub(crate) use crate::wire::items::FEED_STREAM as STREAM;

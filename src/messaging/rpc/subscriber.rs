@@ -9,6 +9,7 @@ use tokio::time::timeout_at;
 
 use crate::error::CallError;
 use crate::messaging::rpc::feed::demand;
+use crate::messaging::rpc::feed::taken::Taken;
 use crate::messaging::rpc::typed_stream::Request;
 use crate::messaging::rpc::typed_stream::frames::FrameReader;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
@@ -19,7 +20,11 @@ use crate::wire::bidi::Tier;
 /// Sends `request`. Dropping the result cancels the subscription.
 ///
 /// A task opens the subscription, and later ends it for a shutdown, whether the application polls it or not.
-pub(crate) async fn subscribe(request: Request, is_finite: bool) -> Result<FrameReader, CallError> {
+pub(crate) async fn subscribe(
+    request: Request,
+    is_finite: bool,
+    is_counted: bool,
+) -> Result<FrameReader, CallError> {
     let node = request.peer.0.node.public();
     // A shutdown waits for running handlers, and so for the finite feeds that they read.
     let is_drained = is_finite && nesting::enter() != Some(Tier::OUTERMOST);
@@ -42,6 +47,8 @@ pub(crate) async fn subscribe(request: Request, is_finite: bool) -> Result<Frame
         let (reading, dropped) = oneshot::channel();
         let pauses = Arc::new(Semaphore::new(0));
         (reader.open, reader.pauses) = (Some(reading), Some(Arc::clone(&pauses)));
+        reader.taken = is_counted.then(Arc::<Taken>::default);
+        let counted = reader.taken.clone().map(|taken| (taken, node.public().subscriptions.hold()));
         let (Ok(()), Some(monitor)) = (opened.send(Ok(reader)), &writer.monitor) else { return };
         // The server counts a subscription to its own node, and ends it after its last items.
         let open = node.parent.is_none().then(|| OpenSubscription::new(&node, is_finite));
@@ -54,9 +61,12 @@ pub(crate) async fn subscribe(request: Request, is_finite: bool) -> Result<Frame
         tokio::select! {
             biased;
             _ = dropped => {}
-            _ = Arc::clone(monitor).ends() => {}
+            _ = Arc::clone(monitor).ends() => return,
             () = demand::respond(&pauses, &writer) => {}
             () = interrupted => open.into_iter().for_each(OpenSubscription::interrupt),
+        }
+        if let Some((taken, _delays_shutdown)) = counted {
+            taken.report(&writer).boxed().await;
         }
     });
     opening.await.unwrap_or(Err(CallError::ShuttingDown))

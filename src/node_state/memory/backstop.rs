@@ -16,9 +16,6 @@ use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use super::Holder;
 use crate::node_state::decisions::log_decision;
 
-/// A peer whose unsent items take at most this fraction of the total has not caused a shortage.
-const FEW_FRACTION: u64 = 1024;
-
 /// For the responses that one holder is charged with.
 #[derive(Debug)]
 pub(crate) struct Backstop {
@@ -46,10 +43,9 @@ impl Backstop {
         self.holder.is_overfull() && !self.unsent.is_closed()
     }
 
-    /// Whether the account is overfull, and the holder has a part in that.
-    pub(crate) fn applies_to_feeds(&self) -> bool {
-        self.holder.is_overfull()
-            && self.holder.held() > self.holder.account().total() / FEW_FRACTION
+    /// Whether the account is overfull, and the holder has a part in that if it takes `bytes` more.
+    pub(crate) fn applies_to_feeds(&self, bytes: u64) -> bool {
+        self.holder.is_overfull() && !self.holder.account().is_little(self.holder.held() + bytes)
     }
 
     /// Waits until the holder is not overfull. The next waiter goes on only when the result is dropped. Cancel-safe.

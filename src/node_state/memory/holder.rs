@@ -136,10 +136,12 @@ impl Holder {
         charge.try_grow(bytes, self.threshold(bytes)).then_some(charge)
     }
 
-    /// Like [`try_charge`](Self::try_charge), but a holder that has nothing gets them unless that makes it [overfull](Self::is_overfull).
+    /// Like [`try_charge`](Self::try_charge), but a holder that has nothing gets them unless that makes it [overfull](Self::is_overfull),
+    /// and always gets a little.
     pub(crate) fn try_charge_first(self: &Arc<Self>, bytes: u64) -> Option<Charge> {
         let used = self.account.usage.used.load(SeqCst);
-        let is_first = self.held() == 0 && used + bytes <= self.overfull_at();
+        let fits = self.account.is_little(bytes) || used + bytes <= self.overfull_at();
+        let is_first = self.held() == 0 && fits;
         if is_first { Some(self.charge(bytes)) } else { self.try_charge(bytes) }
     }
 

@@ -60,6 +60,12 @@ impl<'a> Batch<'a> {
         }
     }
 
+    /// Takes back the last frame, and the memory that it has taken.
+    pub(crate) fn pop(&mut self, last: Header) {
+        self.len -= HEADER + last.len;
+        self.buf = BytesMut::from(&self.buf[..self.len]);
+    }
+
     pub(crate) fn push_empty(&mut self, kind: Kind) {
         self.begin();
         self.end(kind);

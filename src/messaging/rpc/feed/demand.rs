@@ -3,23 +3,26 @@
 //! A subscriber may read its feeds in any order, so the server cannot choose which one goes on. It sends [`Kind::Paused`] instead of
 //! an item. When the application has read up to that frame, the subscriber responds with [`Kind::Demand`], and receives the next
 //! frame whether or not the application goes on polling. So a demanded item leaves as a response does, and the [`Backstop`] applies.
+//!
+//! A feed pauses before it asks its stream for an item. Many waiting streams may yield at once, so it also pauses before it encodes one.
 
 use std::future::{pending, poll_fn};
 use std::sync::Arc;
 
 use tokio::sync::{OwnedMutexGuard, Semaphore, watch};
+use tokio::time::sleep;
 
-use crate::messaging::rpc::typed_stream::frames::FrameReader;
+use super::server::LAST_ITEMS_WAIT;
+use super::taken::Feedback;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::node_state::decisions::log_decision;
-use crate::node_state::memory::Backstop;
+use crate::node_state::memory::{Backstop, Charge, Class};
 use crate::util::sync::Mutex;
 use crate::wire::items::{Frame, Kind};
 
 /// The server's side.
 pub(crate) struct Demand {
-    /// Shared, because dropping it cancels the subscription, whose last items may be on their way.
-    reader: Arc<Mutex<FrameReader>>,
+    feedback: Arc<Mutex<Feedback>>,
     backstop: Arc<Backstop>,
     /// The pauses that the subscriber has not responded to. All but the last have ended because memory was released.
     unanswered: u64,
@@ -29,21 +32,61 @@ pub(crate) struct Demand {
     unsent: Option<watch::Receiver<()>>,
     /// Set from the release of memory until the next item. That is not counted yet, so other feeds must not take the same memory.
     resuming: Option<OwnedMutexGuard<()>>,
+    /// That of a demanded item which had been yielded. So those of many subscribers go one after another.
+    overdraft: Option<Box<Charge>>,
 }
 
 impl Demand {
-    pub(super) fn new(reader: Arc<Mutex<FrameReader>>, backstop: Arc<Backstop>) -> Self {
-        Self { reader, backstop, unanswered: 0, is_demanded: false, unsent: None, resuming: None }
+    pub(super) fn new(feedback: Arc<Mutex<Feedback>>, backstop: Arc<Backstop>) -> Self {
+        Self {
+            feedback,
+            backstop,
+            unanswered: 0,
+            is_demanded: false,
+            unsent: None,
+            resuming: None,
+            overdraft: None,
+        }
     }
 
     /// Waits until the feed may make another item. The last one must have been written. Small items never wait, because a round trip
     /// for each would save little memory.
     pub(super) async fn permit_item(&mut self, writer: &FrameWriter, may_be_large: bool) {
-        self.unsent = None;
-        if may_be_large && self.backstop.applies_to_feeds() {
+        (self.unsent, self.overdraft) = (None, None);
+        if may_be_large && self.backstop.applies_to_feeds(0) {
             // Boxed, to keep the future of every subscription small.
-            Box::pin(self.pause(writer)).await;
+            Box::pin(self.pause(writer, pending())).await;
         }
+    }
+
+    /// Whether an item that was yielded, and has `len` bytes when it is encoded, must wait for [`permit_encoding`](Self::permit_encoding).
+    pub(super) fn holds_back(&self, len: usize) -> bool {
+        let is_permitted = self.unsent.is_some() || self.resuming.is_some();
+        !is_permitted && self.backstop.applies_to_feeds(len as u64)
+    }
+
+    /// Returns `false` if a shutdown has given up on the subscriber. A feed that `is_finite` waits on.
+    pub(super) async fn permit_encoding(
+        &mut self,
+        writer: &FrameWriter,
+        len: usize,
+        is_finite: bool,
+    ) -> bool {
+        let gives_up = async {
+            if is_finite {
+                pending::<()>().await;
+            }
+            writer.node.shutting_down().await;
+            sleep(LAST_ITEMS_WAIT).await;
+        };
+        self.pause(writer, gives_up).await;
+        if self.on_item() {
+            let mut charge = self.backstop.holder.reserve(Class::Demanded, len).await;
+            // The writer counts the bytes.
+            charge.set(0);
+            self.overdraft = Some(Box::new(charge));
+        }
+        self.unsent.is_some() || self.resuming.is_some()
     }
 
     /// The feed's item is counted now.
@@ -58,7 +101,7 @@ impl Demand {
         is_demanded
     }
 
-    async fn pause(&mut self, writer: &FrameWriter) {
+    async fn pause(&mut self, writer: &FrameWriter, gives_up: impl Future<Output = ()>) {
         let backstop = Arc::clone(&self.backstop);
         log_decision!(
             state = backstop.holder.describe_overfull(),
@@ -68,6 +111,7 @@ impl Demand {
             biased;
             () = self.ask(writer) => {}
             first = backstop.relieved() => return self.resuming = Some(first),
+            () = gives_up => return,
         }
         self.is_demanded = true;
         while backstop.applies() {
@@ -83,11 +127,10 @@ impl Demand {
         }
         self.unanswered += 1;
         while self.unanswered > 0 {
-            match poll_fn(|cx| self.reader.lock().poll(cx)).await {
-                Ok(Some(Frame { kind: Kind::Demand, .. })) => self.unanswered -= 1,
-                // The subscription is cancelled, or the subscriber has broken the protocol.
-                _ => pending().await,
+            if !poll_fn(|cx| self.feedback.lock().poll_demand(cx)).await {
+                pending::<()>().await;
             }
+            self.unanswered -= 1;
         }
     }
 }

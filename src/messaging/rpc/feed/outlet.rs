@@ -3,6 +3,7 @@
 use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -43,6 +44,9 @@ pub(crate) struct Out {
     used: u64,
     /// `None` for the rest of a gRPC response, whose client does not say which stream it reads.
     pub(super) demand: Option<Demand>,
+    /// The number of items so far, if the feed is counted.
+    pub(super) yielded: Option<Arc<AtomicU64>>,
+    is_finite: bool,
     /// The length of the last batch. The next one is likely to be the same.
     batch_len: usize,
     /// Whether the last batch has ended because the stream was pending.
@@ -95,6 +99,8 @@ impl Out {
             writer,
             used: 0,
             demand: None,
+            yielded: None,
+            is_finite: false,
             batch_len: 0,
             is_pending: false,
             was_idle: true,
@@ -110,10 +116,11 @@ impl Out {
     pub(crate) async fn serve<S: Stream, T: Serialize, E: Serialize>(
         mut self: Box<Self>,
         handler: impl Future<Output = Result<S, E>>,
-        split: impl Fn(S::Item) -> Result<T, E> + Copy,
+        split: impl Fn(S::Item) -> Result<T, E>,
         finite: bool,
     ) -> Result<(), Failure> {
         let open = OpenSubscription::new(&self.node, finite);
+        self.is_finite = finite;
         let mut stop = pin!(match finite {
             true => Either::Left(pending()),
             false => Either::Right(self.node.shutting_down()),
@@ -125,7 +132,14 @@ impl Out {
                 () = &mut stop => return Err(Interrupted),
             };
             match items {
-                Ok(items) => self.forward(Source::new(pin!(items)), split, stop).await?,
+                Ok(items) => {
+                    let yielded = self.yielded.take();
+                    let items = items.map(move |item| {
+                        split(item)
+                            .inspect(|_| yielded.iter().for_each(|n| _ = n.fetch_add(1, Relaxed)))
+                    });
+                    self.forward(Source::new(pin!(items)), stop).await?;
+                }
                 Err(error) => {
                     self.outcome = Err(Failure::APPLICATION);
                     if let Some(mut batch) = Batch::new(&self.writer, 0).await {
@@ -142,10 +156,9 @@ impl Out {
         self.outcome
     }
 
-    async fn forward<S: Stream, T: Serialize, E: Serialize>(
+    async fn forward<S: Stream<Item = Result<T, E>>, T: Serialize, E: Serialize>(
         &mut self,
         mut items: Source<'_, S>,
-        split: impl Fn(S::Item) -> Result<T, E> + Copy,
         mut stop: Pin<&mut impl Future<Output = ()>>,
     ) -> Result<(), Interrupted> {
         // If this fails, so does the first batch.
@@ -165,18 +178,17 @@ impl Out {
                 () = &mut stop => break,
                 next = next => next,
             };
-            if !self.send_batch(next, Pin::new(&mut items), split, u64::MAX).await {
+            if !self.send_batch(next, Pin::new(&mut items), u64::MAX).await? {
                 return Ok(());
             }
         }
-        Box::pin(self.forward_ready_items(items, split)).await
+        Box::pin(self.forward_ready_items(items)).await
     }
 
     /// During a shutdown, sends the items that the stream has ready.
-    async fn forward_ready_items<S: Stream, T: Serialize, E: Serialize>(
+    async fn forward_ready_items<S: Stream<Item = Result<T, E>>, T: Serialize, E: Serialize>(
         &mut self,
         items: Source<'_, S>,
-        split: impl Fn(S::Item) -> Result<T, E> + Copy,
     ) -> Result<(), Interrupted> {
         let limit = self.used + GRACE_BYTES;
         let mut items = LastItems::new(items, Arc::clone(&self.node), Instant::now() + GRACE);
@@ -200,7 +212,7 @@ impl Out {
                     Poll::Pending => return Err(Interrupted),
                 }
             };
-            if !self.send_batch(next, Pin::new(&mut items), split, limit).await {
+            if !self.send_batch(next, Pin::new(&mut items), limit).await? {
                 return Ok(());
             }
         }
@@ -263,15 +275,14 @@ impl Out {
 
     /// Sends `next`, and the items that are ready while the cost of all is below `limit`. Returns whether the subscription
     /// goes on.
-    async fn send_batch<S: Stream, T: Serialize, E: Serialize>(
+    async fn send_batch<S: Stream<Item = Result<T, E>>, T: Serialize, E: Serialize>(
         &mut self,
         mut next: Option<S::Item>,
         mut items: Pin<&mut S>,
-        split: impl Fn(S::Item) -> Result<T, E>,
         limit: u64,
-    ) -> bool {
+    ) -> Result<bool, Interrupted> {
         let load = self.load();
-        let is_demanded = self.demand.as_mut().is_some_and(Demand::on_item);
+        let mut is_last = self.demand.as_mut().is_some_and(Demand::on_item);
         let has_waited = match self.turn.take() {
             Some(has_waited) => has_waited,
             None => self.node.feed_turns.wait(load, self.batch_len).await,
@@ -279,27 +290,48 @@ impl Out {
         let max_len = Batch::max_len(&self.writer, self.batch_len);
         let capacity = if max_len > SMALL_BATCH_BYTES { self.batch_len } else { 0 };
         let Some(mut batch) = Batch::new(&self.writer, capacity).await else {
-            return false;
+            return Ok(false);
         };
         self.is_pending = false;
         let begun = Instant::now();
         let mut resumed = begun;
         for count in 1.. {
-            let header = match next.map(&split) {
-                Some(Ok(item)) => batch.push_value(Kind::Item, &item),
+            let header = match next {
+                Some(Ok(item)) => {
+                    match (batch.push_value(Kind::Item, &item), &mut self.demand) {
+                        (Some(header), Some(demand))
+                            if header.len > SMALL_BATCH_BYTES && demand.holds_back(header.len) =>
+                        {
+                            // The value may be shared, so that only its encodings would exceed the total.
+                            batch.pop(header);
+                            drop(batch);
+                            let permit =
+                                demand.permit_encoding(&self.writer, header.len, self.is_finite);
+                            if !Box::pin(permit).await {
+                                return Err(Interrupted);
+                            }
+                            let Some(next) = Batch::new(&self.writer, 0).await else {
+                                return Ok(false);
+                            };
+                            (batch, is_last) = (next, true);
+                            batch.push_value(Kind::Item, &item)
+                        }
+                        (header, _) => header,
+                    }
+                }
                 Some(Err(error)) => {
                     self.node.as_origin(|| batch.push_value(Kind::Error, &error));
                     self.outcome = Err(Failure::APPLICATION);
-                    return false;
+                    return Ok(false);
                 }
                 None => {
                     batch.push_empty(Kind::End);
-                    return false;
+                    return Ok(false);
                 }
             };
             let Some(header) = header else {
                 self.outcome = Err(Failure::FAILED);
-                return false;
+                return Ok(false);
             };
             self.used += header.cost();
             if max_len == 0 {
@@ -312,7 +344,7 @@ impl Out {
             let is_late = is_due && resumed.elapsed() > TURN;
             // The next item is likely to be as long as this one.
             let is_full = batch.len() + HEADER + header.len > max_len;
-            if self.used >= limit || is_full || is_late || is_demanded {
+            if self.used >= limit || is_full || is_late || is_last {
                 break;
             }
             let mut polled = poll_once(items.as_mut()).await;
@@ -343,7 +375,7 @@ impl Out {
         } else {
             after_ready_tasks().await;
         }
-        true
+        Ok(true)
     }
 }
 

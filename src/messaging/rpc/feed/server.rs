@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use super::demand::Demand;
 use super::outlet::{Handling, Out, is_interrupted};
+use super::taken::{Feedback, Tally};
 use crate::error::CallError;
 use crate::messaging::rpc::stream::handler::Unaccepted;
 use crate::messaging::rpc::typed_stream::frames;
@@ -17,14 +18,14 @@ use crate::peer::Peer;
 use crate::peer::pipeline::Pipeline;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::table::{Entry, RequestKind, Table};
-use crate::util::sync::Mutex;
 use crate::wire::codec::Fields;
 use crate::wire::items::{Frame, Kind};
 
 /// How long the last items of an interrupted subscription wait for a subscriber that has no room for them.
-const LAST_ITEMS_WAIT: Duration = Duration::from_secs(1);
+pub(super) const LAST_ITEMS_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) struct FeedHandler {
+    pub(crate) is_counted: bool,
     pub(crate) handle: Box<dyn Fn(Peer, Bytes, Box<Out>) -> Handling + Send + Sync>,
 }
 
@@ -37,9 +38,14 @@ pub(crate) async fn serve(
     let cancelled = Arc::clone(&stream.raw.monitor).receiving_ended();
     let (mut reader, writer) = frames::split(stream.accept());
     let Some((name, request)) = poll_fn(|cx| reader.poll(cx).map(parse)).await else { return };
-    let reader = Arc::new(Mutex::new(reader));
+    let feedback = Feedback::new(reader);
+    let tally = feeds.get(&name).filter(|entry| entry.handler.is_counted).map(|_| {
+        let (subscriber, feed, feedback) = (from.clone(), name.clone(), Arc::clone(&feedback));
+        Box::new(Tally { subscriber, feed, yielded: Arc::default(), feedback })
+    });
     let handle = |mut out: Box<Out>| {
-        out.demand = Some(Demand::new(Arc::clone(&reader), Arc::clone(&from.0.memory.feeds)));
+        out.demand = Some(Demand::new(Arc::clone(&feedback), Arc::clone(&from.0.memory.feeds)));
+        out.yielded = tally.as_ref().map(|tally| Arc::clone(&tally.yielded));
         let run = |entry: Arc<Entry<FeedHandler>>, from| (entry.handler.handle)(from, request, out);
         let subject = (RequestKind::Feed, &*name);
         Box::pin(pipeline.serve(subject, from, || feeds.get(&name), run, |ended| *ended))
@@ -48,6 +54,9 @@ pub(crate) async fn serve(
         biased;
         () = cancelled => {}
         () = send_items(writer, handle) => {}
+    }
+    if let Some(tally) = tally {
+        Box::pin(tally.settle()).await;
     }
 }
 

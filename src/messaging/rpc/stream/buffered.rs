@@ -25,6 +25,13 @@ impl Buffered {
         self.bytes.capacity()
     }
 
+    /// Frees the consumed bytes if they are the larger part. The rest may stay unread for long.
+    pub(crate) fn shrink(&mut self) {
+        if self.at > self.bytes.len() / 2 {
+            self.bytes = self.bytes[std::mem::take(&mut self.at)..].to_vec();
+        }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }

@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 
 use super::writer::FrameWriter;
 use crate::error::{AssociationError, CallError, Limit, StreamError};
+use crate::messaging::rpc::feed::taken::Taken;
 use crate::messaging::rpc::stream::{Buffered, ByteStream, call_error};
 use crate::messaging::rpc::zero_copy;
 use crate::node_state::NodeState;
@@ -30,6 +31,8 @@ pub(crate) struct FrameReader {
     pub(crate) open: Option<oneshot::Sender<()>>,
     /// Gets a permit for each [`Kind::Paused`] that is read.
     pub(crate) pauses: Option<Arc<Semaphore>>,
+    /// Set for a subscription to a counted feed.
+    pub(crate) taken: Option<Arc<Taken>>,
     /// Those of a handler's stream, for a shutdown that waits while it is read.
     pub(crate) reads: Option<Arc<AtomicU64>>,
 }
@@ -67,6 +70,7 @@ impl Intake {
                 true => zero_copy::read(&mut reader, &self.memory.account, lease).await,
                 false => Run::read(&mut reader, lease).await,
             };
+            reader.shrink();
             let len = run.iter().flatten().map(Run::len).sum::<usize>();
             self.unread.lock().set((len + reader.capacity()) as u64);
             (run, Some(reader))
@@ -145,6 +149,7 @@ impl FrameReader {
             subscriber: None,
             open: None,
             pauses: None,
+            taken: None,
             reads: None,
         }
     }
@@ -194,6 +199,11 @@ impl FrameReader {
         Poll::Ready(match (next, &self.subscriber) {
             (Ok(Some(Frame { kind: Kind::End, .. })), Some(_)) => Ok(None),
             (Ok(None) | Err(CallError::Cancelled), Some(node)) => Err(interruption(node)),
+            (Ok(Some(Frame { kind: Kind::Item, .. })), Some(node))
+                if self.taken.as_ref().is_some_and(|taken| !taken.add_item()) =>
+            {
+                Err(interruption(node))
+            }
             (next, _) => next,
         })
     }
