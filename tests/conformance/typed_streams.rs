@@ -199,7 +199,8 @@ pub(crate) async fn duplex_ends_with_handler_and_its_sender(net: impl Net) {
             }
             tokio::spawn(async move {
                 sleep(MS(50)).await;
-                out.send(&1).await
+                out.send(&1).await?;
+                out.finish().await
             });
             Ok(())
         });
