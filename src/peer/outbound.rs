@@ -36,6 +36,7 @@ mod receipts;
 mod returned;
 #[cfg(test)]
 mod tests;
+mod ticket;
 
 /// The locks and notifications that a lane uses. Tests replace them with those of a concurrency checker.
 mod sync {
@@ -46,13 +47,13 @@ mod sync {
 
 use crate::wire::frame::CHUNK;
 pub(crate) use budget::{Budget, PeerBudget};
-pub(crate) use deferred::Ticket;
 pub(crate) use gossip::GossipQueue;
 pub(crate) use lane::TellLane;
 pub(crate) use lanes::{Routed, TellLanes};
 use pace::Load;
 pub(crate) use queue::Numbering;
 pub(crate) use receipts::{LostTell, Receipt};
+pub(crate) use ticket::Ticket;
 
 /// How many bytes `tell_when_ready` may run ahead of its lane's writer. With more, tells would no longer be in
 /// the processor's caches when they are sent.

@@ -8,17 +8,10 @@ use bytes::Bytes;
 
 use super::SMALL;
 use super::chunk::Chunk;
-use super::outboxes::frames_in_mailbox;
+use super::ticket::{Ticket, frames_in_mailbox};
 use crate::telemetry::stats::Lost;
 use crate::util::runs::Runs;
 use crate::wire::lane::TargetHash;
-
-/// A part of a target's [window](super::outboxes).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Ticket {
-    pub(crate) target: TargetHash,
-    pub(super) bytes: usize,
-}
 
 #[derive(Debug, Default)]
 pub(super) struct Deferred {

@@ -15,8 +15,8 @@ use bytes::BytesMut;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::deferred::Ticket;
 use super::receipts::LostTell;
+use super::ticket::{Ticket, frames_in_mailbox};
 use super::{Loss, Receipt, Refused};
 use crate::node_state::memory::{Holder, QueueMemory};
 use crate::telemetry::event::LostReason;
@@ -24,9 +24,6 @@ use crate::telemetry::stats::Lost;
 use crate::util::sync::{Mutex, MutexGuard};
 use crate::wire::frame::{self, PREFIX, RemoteTellRef, TellDecoder, next_frame};
 use crate::wire::lane::TargetHash;
-
-/// What a message takes in a mailbox beyond its frame: atomr's envelope, and the record that observes it.
-const MAILBOX_OVERHEAD_BYTES: usize = 512;
 
 /// A window is the free part of the budget divided by this.
 const WINDOW_DIVISOR: usize = 8;
@@ -93,22 +90,6 @@ pub(crate) struct Trace {
 pub(crate) enum Position {
     Held { target: TargetHash, serial: u64 },
     InLane { lane: u8, number: u64 },
-}
-
-pub(crate) fn bytes_in_mailbox(tell: &RemoteTellRef<'_>) -> usize {
-    frames_in_mailbox(1, PREFIX + tell.encoded_len())
-}
-
-/// The same for `count` frames of `len` bytes together.
-pub(super) fn frames_in_mailbox(count: u64, len: usize) -> usize {
-    len + count as usize * MAILBOX_OVERHEAD_BYTES
-}
-
-impl Ticket {
-    pub(crate) fn of(tell: &RemoteTellRef<'_>) -> Self {
-        let target = TargetHash::of(tell.target_path.as_bytes());
-        Self { target, bytes: bytes_in_mailbox(tell) }
-    }
 }
 
 impl Outboxes {

@@ -26,7 +26,8 @@ use crate::node_state::actor_tasks::ActorTask;
 use crate::node_state::memory::{Charge, Holder, SMALL_MESSAGE};
 use crate::peer::deadlock::GRACE;
 use crate::peer::inbound::deferred::Deferral;
-use crate::peer::outbound::outboxes::{MIN_WINDOW_BYTES, bytes_in_mailbox};
+use crate::peer::outbound::Ticket;
+use crate::peer::outbound::outboxes::MIN_WINDOW_BYTES;
 use crate::telemetry::event::LostReason;
 use crate::util::sync::{Mutex, MutexGuard};
 use crate::util::tasks::BoxFuture;
@@ -108,7 +109,7 @@ impl Exposed {
         tell: &RemoteTellRef<'_>,
         arrival: Option<Arrival<'_>>,
     ) {
-        let bytes = bytes_in_mailbox(tell);
+        let bytes = Ticket::of(tell).bytes;
         let origin = match arrival {
             Some(Arrival { peer, tells }) => {
                 let (number, deferred) = tells.next_deferred();
@@ -146,7 +147,7 @@ impl Exposed {
         tell: &RemoteTellRef<'_>,
         holder: &Arc<Holder>,
     ) -> Option<BoxFuture<'static, ()>> {
-        let bytes = bytes_in_mailbox(tell);
+        let bytes = Ticket::of(tell).bytes;
         if self.has_memory(bytes, holder) {
             return None;
         }
