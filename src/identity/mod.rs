@@ -120,8 +120,8 @@ impl Identity {
     ///   certificate, and no revocation list in this file (PEM or DER) names it.
     ///
     /// A file may have up to 16 MiB. The parser tolerates byte order marks, UTF-16, indentation, lost or escaped line breaks,
-    /// and a file that is itself encoded in base64. Parts that cannot be read are logged, and listed by
-    /// [`warnings`](Self::warnings).
+    /// and a file that is itself encoded in base64. The bundle is refused if a part that cannot be read may be a CRL.
+    /// Other such parts are logged, and listed by [`warnings`](Self::warnings).
     ///
     /// The files are read once. To reload them when they change, use [`ClusterTransport::watch_identity`].
     ///

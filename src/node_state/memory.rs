@@ -202,6 +202,11 @@ impl Account {
         self.usage.used.load(Relaxed) > self.nearly_full_at()
     }
 
+    /// Whether `bytes` more leave the last tenth of the total, which is for overdrafts and fixed buffers.
+    pub(crate) fn can_spare(&self, bytes: u64) -> bool {
+        self.used() + bytes <= self.total / 10 * 9
+    }
+
     fn is_little(&self, bytes: u64) -> bool {
         bytes <= self.total / LITTLE_FRACTION
     }

@@ -200,7 +200,8 @@ pub enum Event {
         feed: String,
         /// How many items the handler's stream has yielded.
         yielded: u64,
-        /// The subscriber's application has taken so many of the first items. `None` if the subscriber could not say, as after a crash.
+        /// The subscriber's application has taken so many of the first items. `None` if the subscriber has not said:
+        /// it has crashed or does not declare the feed as counted, or this node has shut down.
         taken: Option<u64>,
     },
     /// The connection to the peer has switched between UDP and TCP, or the first connection to it runs over TCP. This event

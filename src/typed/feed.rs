@@ -58,7 +58,8 @@ use crate::wire::bidi::Tier;
 /// A stream that has just skipped many items of a channel may look empty too early, so the server waits the 250 ms for it too.
 ///
 /// On a slow link, delivering the yielded items takes as long as a few hundred KiB for each busy subscription do. A last item of over
-/// 192 KiB is lost if the subscriber has no room for it within 1 s, because it has set `stream_window` or is short of memory.
+/// 192 KiB is lost if the subscriber has no room for it within 1 s, because it has set `stream_window` or is short of memory. While the
+/// server's own memory is nearly full, that applies to any item of over 1 KiB that the subscriber does not ask for.
 ///
 /// # Example
 ///
@@ -124,8 +125,9 @@ impl<Q, T, E> Feed<Q, T, E> {
     /// Makes the server emit [`Event::ItemsNotTaken`](crate::Event::ItemsNotTaken) for each subscription that ends before the
     /// subscriber's application has taken all items that the handler's stream has yielded. Both nodes must declare it.
     ///
-    /// The server then keeps a subscription until the subscriber has read or dropped it. A subscriber that shuts down gets no
-    /// further item, not even one that has arrived, unless the feed is [`finite`](Self::finite).
+    /// The server then keeps a subscription until the subscriber has read or dropped it. Unless the feed is
+    /// [`finite`](Self::finite), the server's shutdown waits only 1 s for that, and a subscriber on another node gets no further item
+    /// once that node shuts down, not even one that has arrived.
     #[must_use]
     pub const fn counted(self) -> Self {
         Self { counted: true, ..self }
@@ -192,6 +194,9 @@ impl<Q, T, E> Feed<Q, T, E> {
     ///
     /// The stream must not block its thread. Items are sent in batches, so an item may not be sent until the next poll of the
     /// stream has returned.
+    ///
+    /// The subscriber gets a clean end when the stream ends, and a channel also ends when its producer fails. So let a producer that can
+    /// fail send `Result`s, and use [`serve_fallible`](Self::serve_fallible).
     ///
     /// The node owns the handler, so a handler that captures a [`ClusterTransport`] keeps the node alive. Capture the result of
     /// [`downgrade`](ClusterTransport::downgrade) instead.
@@ -307,7 +312,8 @@ impl<Q, T, E> Feed<Q, T, E> {
                 })
             })
         };
-        let handler = FeedHandler { is_counted: self.counted, handle: Box::new(handle) };
+        let handler =
+            FeedHandler { is_finite: finite, is_counted: self.counted, handle: Box::new(handle) };
         node.handlers().feeds.set(RequestKind::Feed, self.name, handler)
     }
 }

@@ -289,6 +289,7 @@ pub(crate) async fn accepted_item_leaves_by_itself(net: impl Net) {
 
 pub(crate) async fn panic_or_abort_is_no_clean_end(net: impl Net) {
     const TEN: Duplex<String, (), String> = Duplex::new("ten");
+    failure_of_a_task_that_shares_the_sender_is_no_clean_end(&net).await;
     for [a, b] in pairs(&net) {
         let (spawned, mut tasks) = mpsc::unbounded_channel();
         let ten = TEN.serve_with(&b, spawned, |spawned, _, how, _, mut out| async move {
@@ -331,6 +332,21 @@ pub(crate) async fn panic_or_abort_is_no_clean_end(net: impl Net) {
             );
         }
     }
+}
+
+async fn failure_of_a_task_that_shares_the_sender_is_no_clean_end(net: &impl Net) {
+    const SHARED: Duplex<(), (), u8> = Duplex::new("shared");
+    let [a, b] = ["c", "d"].map(|name| net.node(name, |c| c));
+    let shared = SHARED.serve(&b, |_, (), _, out| async move {
+        let out = std::sync::Arc::new(tokio::sync::Mutex::new(out));
+        let shared = std::sync::Arc::clone(&out);
+        let _ = tokio::spawn(async move { shared.lock().await.send(&1).await }).await;
+        Ok(())
+    });
+    shared.unwrap();
+    let (_items, mut received) = SHARED.open(&a, b.address(), &()).await.unwrap();
+    assert_eq!(received.recv().await, Some(Ok(1)));
+    assert!(received.recv().await.unwrap().unwrap_err().to_string().contains("finish"));
 }
 
 pub(crate) async fn idle_stream_can_end_with_either_node(net: impl Net) {

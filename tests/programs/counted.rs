@@ -32,6 +32,24 @@ async fn the_server_learns_what_a_worker_has_left() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_waits_for_the_count_of_a_finite_feed() {
+    const ROWS: Feed<(), u32> = Feed::new("rows").finite().counted();
+    let simulation = Simulation::new(1, Link::new().delay(MS(1)));
+    let config = || Config::builder("test").build().unwrap();
+    let [server, client] =
+        ["server", "client"].map(|host| simulation.start(config(), host).unwrap());
+    ROWS.serve(&server, async |_, ()| Ok(stream::iter(0..4))).unwrap();
+    let mut events = server.events();
+    let rows = ROWS.subscribe(&client, server.address(), &()).await.unwrap();
+    let (report, read) =
+        tokio::join!(server.shutdown(20 * SECOND), rows.then(|_| sleep(SECOND)).count());
+    assert!(read == 4 && report.is_clean() && report.took < 5 * SECOND, "{report:?}");
+    while let Some(event) = events.recv().await {
+        assert!(!matches!(event, Event::ItemsNotTaken { .. }), "{event:?}");
+    }
+}
+
 async fn check(end: End, jobs: u64, is_simulated: bool) {
     let (simulation, network) =
         (Simulation::new(1, Link::new().delay(MS(1))), InProcessNetwork::new());

@@ -8,8 +8,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout_at;
 
 use crate::error::CallError;
-use crate::messaging::rpc::feed::demand;
-use crate::messaging::rpc::feed::taken::Taken;
+use crate::messaging::rpc::feed::{demand, taken};
 use crate::messaging::rpc::typed_stream::Request;
 use crate::messaging::rpc::typed_stream::frames::FrameReader;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
@@ -47,7 +46,7 @@ pub(crate) async fn subscribe(
         let (reading, dropped) = oneshot::channel();
         let pauses = Arc::new(Semaphore::new(0));
         (reader.open, reader.pauses) = (Some(reading), Some(Arc::clone(&pauses)));
-        reader.taken = is_counted.then(Arc::<Taken>::default);
+        reader.taken = is_counted.then(Arc::default);
         let counted = reader.taken.clone().map(|taken| (taken, node.public().subscriptions.hold()));
         let (Ok(()), Some(monitor)) = (opened.send(Ok(reader)), &writer.monitor) else { return };
         // The server counts a subscription to its own node, and ends it after its last items.
@@ -65,8 +64,8 @@ pub(crate) async fn subscribe(
             () = demand::respond(&pauses, &writer) => {}
             () = interrupted => open.into_iter().for_each(OpenSubscription::interrupt),
         }
-        if let Some((taken, _delays_shutdown)) = counted {
-            taken.report(&writer).boxed().await;
+        if let Some((count, _delays_shutdown)) = counted {
+            taken::report(&count, &writer).boxed().await;
         }
     });
     opening.await.unwrap_or(Err(CallError::ShuttingDown))

@@ -54,8 +54,8 @@ impl Outflow {
 /// **The caller** must end its items with [`finish`](Self::finish). If it drops its sender without that, the handler gets an
 /// error instead of the end of the stream.
 ///
-/// **The handler's** items end when it returns. It may also move its sender into another task, and then that task must call
-/// `finish` too. So the caller gets an error if the task returns early, panics or is aborted.
+/// **The handler's** items end when it returns. If another task sends with its sender or drops that, the items must also
+/// end with `finish`. So the caller gets an error if the task returns early, panics or is aborted.
 #[must_use = "dropping it without `finish` cancels the stream"]
 pub struct ItemSender<T, E = String> {
     outflow: Outflow,
@@ -146,6 +146,10 @@ impl<T, E> ItemSender<T, E> {
     {
         let frame = encode_value(Kind::Item, item);
         async {
+            if let Some(report) = &mut self.of_handler {
+                // Another task may fail, and leave the sender to the handler.
+                report.handler.take_if(|handler| task::try_id() != Some(*handler));
+            }
             let sent = async {
                 let sent = self.outflow.send(frame?).await;
                 self.last_send.iter().for_each(|last| last.set(sent.is_ok()));

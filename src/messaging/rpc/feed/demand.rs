@@ -8,17 +8,20 @@
 
 use std::future::{pending, poll_fn};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::{OwnedMutexGuard, Semaphore, watch};
 use tokio::time::sleep;
 
-use super::server::LAST_ITEMS_WAIT;
 use super::taken::Feedback;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::node_state::decisions::log_decision;
 use crate::node_state::memory::{Backstop, Charge, Class};
 use crate::util::sync::Mutex;
 use crate::wire::items::{Frame, Kind};
+
+/// How long the last items of an interrupted subscription wait for a subscriber that has no room for them.
+pub(super) const LAST_ITEMS_WAIT: Duration = Duration::from_secs(1);
 
 /// The server's side.
 pub(crate) struct Demand {
@@ -60,9 +63,13 @@ impl Demand {
     }
 
     /// Whether an item that was yielded, and has `len` bytes when it is encoded, must wait for [`permit_encoding`](Self::permit_encoding).
-    pub(super) fn holds_back(&self, len: usize) -> bool {
-        let is_permitted = self.unsent.is_some() || self.resuming.is_some();
-        !is_permitted && self.backstop.applies_to_feeds(len as u64)
+    /// If the feed `has_waited` for the item, an earlier permission is stale.
+    pub(super) fn holds_back(&self, len: usize, has_waited: bool) -> bool {
+        (has_waited || !self.is_permitted()) && self.backstop.applies_to_feeds(len as u64)
+    }
+
+    fn is_permitted(&self) -> bool {
+        self.unsent.is_some() || self.resuming.is_some()
     }
 
     /// Returns `false` if a shutdown has given up on the subscriber. A feed that `is_finite` waits on.
@@ -79,14 +86,16 @@ impl Demand {
             writer.node.shutting_down().await;
             sleep(LAST_ITEMS_WAIT).await;
         };
+        (self.unsent, self.resuming) = (None, None);
         self.pause(writer, gives_up).await;
-        if self.on_item() {
+        // A dead subscriber keeps the overdraft for long, so it is the last resort.
+        if self.on_item() && !self.backstop.holder.account().can_spare(len as u64) {
             let mut charge = self.backstop.holder.reserve(Class::Demanded, len).await;
             // The writer counts the bytes.
             charge.set(0);
             self.overdraft = Some(Box::new(charge));
         }
-        self.unsent.is_some() || self.resuming.is_some()
+        self.is_permitted()
     }
 
     /// The feed's item is counted now.

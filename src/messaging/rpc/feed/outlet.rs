@@ -51,6 +51,8 @@ pub(crate) struct Out {
     batch_len: usize,
     /// Whether the last batch has ended because the stream was pending.
     is_pending: bool,
+    /// Whether the stream was pending before the first item of this batch.
+    was_pending: bool,
     /// Whether the subscription is new, or has waited for the first item of this batch.
     was_idle: bool,
     /// Whether the stream has taken more than a [`TURN`] for the first item of this batch.
@@ -103,6 +105,7 @@ impl Out {
             is_finite: false,
             batch_len: 0,
             is_pending: false,
+            was_pending: false,
             was_idle: true,
             is_slow: false,
             computes: false,
@@ -256,14 +259,14 @@ impl Out {
     /// Waits for the first item of a batch, and notes how soon it has come.
     async fn next_item<S: Stream>(&mut self, mut items: Pin<&mut S>) -> Option<S::Item> {
         let asked = Instant::now();
-        self.was_idle = self.used == 0;
+        (self.was_idle, self.was_pending) = (self.used == 0, false);
         let mut polling = Duration::ZERO;
         let next = poll_fn(|cx| {
             let begun = Instant::now();
             let polled = items.as_mut().poll_next(cx);
             polling += begun.elapsed();
             if polled.is_pending() {
-                (self.was_idle, self.turn) = (true, None);
+                (self.was_idle, self.was_pending, self.turn) = (true, true, None);
             }
             polled
         })
@@ -300,7 +303,8 @@ impl Out {
                 Some(Ok(item)) => {
                     match (batch.push_value(Kind::Item, &item), &mut self.demand) {
                         (Some(header), Some(demand))
-                            if header.len > SMALL_BATCH_BYTES && demand.holds_back(header.len) =>
+                            if header.len > SMALL_BATCH_BYTES
+                                && demand.holds_back(header.len, self.was_pending) =>
                         {
                             // The value may be shared, so that only its encodings would exceed the total.
                             batch.pop(header);

@@ -2,12 +2,11 @@
 
 use std::future::{pending, poll_fn};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use super::demand::Demand;
+use super::demand::{Demand, LAST_ITEMS_WAIT};
 use super::outlet::{Handling, Out, is_interrupted};
 use super::taken::{Feedback, Tally};
 use crate::error::CallError;
@@ -21,10 +20,8 @@ use crate::peer::pipeline::table::{Entry, RequestKind, Table};
 use crate::wire::codec::Fields;
 use crate::wire::items::{Frame, Kind};
 
-/// How long the last items of an interrupted subscription wait for a subscriber that has no room for them.
-pub(super) const LAST_ITEMS_WAIT: Duration = Duration::from_secs(1);
-
 pub(crate) struct FeedHandler {
+    pub(crate) is_finite: bool,
     pub(crate) is_counted: bool,
     pub(crate) handle: Box<dyn Fn(Peer, Bytes, Box<Out>) -> Handling + Send + Sync>,
 }
@@ -39,9 +36,11 @@ pub(crate) async fn serve(
     let (mut reader, writer) = frames::split(stream.accept());
     let Some((name, request)) = poll_fn(|cx| reader.poll(cx).map(parse)).await else { return };
     let feedback = Feedback::new(reader);
-    let tally = feeds.get(&name).filter(|entry| entry.handler.is_counted).map(|_| {
+    let tally = feeds.get(&name).filter(|entry| entry.handler.is_counted).map(|entry| {
+        let delays_shutdown =
+            entry.handler.is_finite.then(|| from.0.node.public().subscriptions.hold());
         let (subscriber, feed, feedback) = (from.clone(), name.clone(), Arc::clone(&feedback));
-        Box::new(Tally { subscriber, feed, yielded: Arc::default(), feedback })
+        Box::new(Tally { subscriber, feed, delays_shutdown, yielded: Arc::default(), feedback })
     });
     let handle = |mut out: Box<Out>| {
         out.demand = Some(Demand::new(Arc::clone(&feedback), Arc::clone(&from.0.memory.feeds)));

@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::messaging::rpc::typed_stream::frames::FrameReader;
+use crate::messaging::rpc::typed_stream::frames::{FrameReader, Taken};
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::node_state::NodeState;
 use crate::peer::Peer;
@@ -21,23 +22,10 @@ use crate::wire::items::{Frame, Kind};
 /// How long the number may delay the shutdown of either node.
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(1);
 
-/// The subscriber's count.
-#[derive(Default)]
-pub(crate) struct Taken(AtomicU64);
-
-impl Taken {
-    const REPORTED: u64 = u64::MAX;
-
-    /// Returns `false` if the count was reported, so that the application must not get the item.
-    pub(crate) fn add_item(&self) -> bool {
-        self.0.try_update(Relaxed, Relaxed, |n| (n != Self::REPORTED).then(|| n + 1)).is_ok()
-    }
-
-    pub(crate) async fn report(&self, writer: &FrameWriter) {
-        let taken = self.0.swap(Self::REPORTED, Relaxed);
-        let frame = Frame::encode(Kind::Taken, &taken.to_be_bytes());
-        until_shutdown_is_due(&writer.node, writer.finish(frame)).await;
-    }
+/// The subscriber's side.
+pub(crate) async fn report(taken: &Taken, writer: &FrameWriter) {
+    let frame = Frame::encode(Kind::Taken, &taken.close().to_be_bytes());
+    until_shutdown_is_due(&writer.node, writer.finish(frame)).await;
 }
 
 /// What a subscriber sends after its request.
@@ -66,6 +54,8 @@ impl Feedback {
 pub(super) struct Tally {
     pub(super) subscriber: Peer,
     pub(super) feed: String,
+    /// Set for a finite feed, for whose count a shutdown waits until its deadline.
+    pub(super) delays_shutdown: Option<watch::Receiver<()>>,
     pub(super) yielded: Arc<AtomicU64>,
     pub(super) feedback: Arc<Mutex<Feedback>>,
 }
@@ -74,7 +64,10 @@ impl Tally {
     /// Waits for the subscriber's count.
     pub(super) async fn settle(self) {
         let read = async { while poll_fn(|cx| self.feedback.lock().poll_demand(cx)).await {} };
-        until_shutdown_is_due(&self.subscriber.0.node, read).await;
+        match self.delays_shutdown {
+            Some(_) => read.await,
+            None => until_shutdown_is_due(&self.subscriber.0.node, read).await,
+        }
     }
 }
 

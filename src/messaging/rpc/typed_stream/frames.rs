@@ -12,7 +12,6 @@ use tokio::task::JoinSet;
 
 use super::writer::FrameWriter;
 use crate::error::{AssociationError, CallError, Limit, StreamError};
-use crate::messaging::rpc::feed::taken::Taken;
 use crate::messaging::rpc::stream::{Buffered, ByteStream, call_error};
 use crate::messaging::rpc::zero_copy;
 use crate::node_state::NodeState;
@@ -35,6 +34,24 @@ pub(crate) struct FrameReader {
     pub(crate) taken: Option<Arc<Taken>>,
     /// Those of a handler's stream, for a shutdown that waits while it is read.
     pub(crate) reads: Option<Arc<AtomicU64>>,
+}
+
+/// How many items the application has taken.
+#[derive(Default)]
+pub(crate) struct Taken(AtomicU64);
+
+impl Taken {
+    const CLOSED: u64 = u64::MAX;
+
+    /// Returns the count, which is final.
+    pub(crate) fn close(&self) -> u64 {
+        self.0.swap(Self::CLOSED, Relaxed)
+    }
+
+    /// Returns `false` if the count is closed, so that the application must not get the item.
+    fn add_item(&self) -> bool {
+        self.0.try_update(Relaxed, Relaxed, |n| (n != Self::CLOSED).then(|| n + 1)).is_ok()
+    }
 }
 
 /// Parses a byte stream.
