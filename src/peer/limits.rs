@@ -1,6 +1,7 @@
 //! What the calls and byte streams to and from one peer may take: permits, and capacity for large messages.
 
 use std::collections::HashMap;
+use std::hash::BuildHasher;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -72,8 +73,14 @@ pub(crate) struct CallLimits {
     /// Capacity for large messages. Each lets about one largest frame be in flight, so in a backlog the first messages arrive in time.
     budgets: [LargeFrames; BUDGETS],
     methods: Arc<Methods>,
+    /// A Bloom filter of the methods that have had a small response. Most of those never get an entry in `methods`.
+    small_responses: AtomicU64,
     /// For the log.
     pub(crate) peer: Address,
+}
+
+fn bit_of(name: &str) -> u64 {
+    1 << (foldhash::fast::FixedState::default().hash_one(name) % 64)
 }
 
 type Methods = Mutex<HashMap<Box<str>, Arc<CallsOfName>>>;
@@ -289,7 +296,24 @@ impl CallLimits {
 
     fn new(permits: Pool, methods: Arc<Methods>, peer: &Address) -> Self {
         let budgets = std::array::from_fn(|_| LargeFrames::new(CHUNK, MAX_FRAME));
-        Self { permits, count: AtomicU64::new(0), budgets, methods, peer: peer.clone() }
+        Self {
+            permits,
+            count: AtomicU64::new(0),
+            budgets,
+            methods,
+            small_responses: AtomicU64::new(0),
+            peer: peer.clone(),
+        }
+    }
+
+    pub(crate) fn note_small_response(&self, name: &str) {
+        if !self.has_had_small_response(name) {
+            self.small_responses.fetch_or(bit_of(name), Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn has_had_small_response(&self, name: &str) -> bool {
+        self.small_responses.load(Ordering::Relaxed) & bit_of(name) != 0
     }
 
     pub(crate) fn calls_of(&self, name: &str) -> Arc<CallsOfName> {

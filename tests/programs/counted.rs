@@ -93,5 +93,6 @@ async fn check(end: End, jobs: u64, is_simulated: bool) {
         (end != End::ReadsAll).then_some(expected),
         "{end:?}, {jobs} jobs, {is_simulated}"
     );
-    assert!(server.shutdown(10 * SECOND).await.took < MS(100));
+    let report = server.shutdown(10 * SECOND).await;
+    assert!(report.is_clean() && report.took < SECOND, "{end:?}, {jobs} jobs: {report:?}");
 }

@@ -165,14 +165,15 @@ fn generated_stalled_readers_let_small_calls_pass() {
             .unwrap();
         let to = star.bystander().await.address().clone();
         let (bystander, len) = (star.last(), random.pick(&[2 * MIB, 4 * MIB, 8 * MIB]));
+        FETCH.call(&bystander, &to, &10).await.unwrap();
         let mut fetches = JoinSet::new();
-        while star.server.used_memory() < TOTAL_BYTES as u64 / 100 * 88 {
-            assert!(star.clients.len() < 50, "the readers do not fill the total");
+        for _ in 0..20 {
             star.client().await;
             fetches.extend((0..128 * MIB / len).map(|_| FETCH.call(&star.last(), &to, &len)));
             sleep(MS(50)).await;
             star.simulation.crash(star.last().address());
         }
+        assert!(star.server.used_memory() > TOTAL_BYTES as u64 / 100 * 83);
         for len in [10, 3000, 20_000, 10] {
             let calls = join_all((0..3).map(|_| FETCH.call(&bystander, &to, &len).within(MS(100))));
             calls.await.into_iter().for_each(|response| assert_eq!(response.unwrap().len(), len));

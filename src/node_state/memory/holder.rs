@@ -136,11 +136,12 @@ impl Holder {
         charge.try_grow(bytes, self.threshold(bytes)).then_some(charge)
     }
 
-    /// Like [`try_charge`](Self::try_charge), but a holder that has nothing gets them unless that makes it [overfull](Self::is_overfull),
-    /// and always gets a little.
-    pub(crate) fn try_charge_first(self: &Arc<Self>, bytes: u64) -> Option<Charge> {
-        let used = self.account.usage.used.load(SeqCst);
-        let fits = self.account.is_little(bytes) || used + bytes <= self.overfull_at();
+    /// Like [`try_charge`](Self::try_charge), but a holder that has nothing gets them unless that makes it [overfull](Self::is_overfull).
+    /// It always gets an `amount` that is known to be little.
+    pub(crate) fn try_charge_first(self: &Arc<Self>, amount: Option<u64>) -> Option<Charge> {
+        let (account, bytes) = (&self.account, amount.unwrap_or(0));
+        let is_harmless = amount.is_some_and(|bytes| account.is_little(bytes));
+        let fits = is_harmless || account.usage.used.load(SeqCst) + bytes <= self.overfull_at();
         let is_first = self.held() == 0 && fits;
         if is_first { Some(self.charge(bytes)) } else { self.try_charge(bytes) }
     }

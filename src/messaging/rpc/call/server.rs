@@ -373,6 +373,7 @@ impl Admitted {
             }
         };
         if message.len() <= SMALL_MESSAGE {
+            peer.limits().incoming.note_small_response(name);
             if clearance.memory.is_some() {
                 throttle.lower_guess();
             }

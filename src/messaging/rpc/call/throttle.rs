@@ -74,13 +74,13 @@ impl Throttle<'_> {
         self.may_lack_memory() || self.responses.is_saturated()
     }
 
-    /// The holder of the response, and its likely length.
-    fn expected(self) -> (Arc<Holder>, u64) {
-        let of_name = self.peer.limits().incoming.calls_of(self.name);
-        (
-            Arc::clone(&of_name.responses(&self.peer.memory).holder),
-            of_name.response_len.load(Relaxed) as u64,
-        )
+    /// The holder of the response, and its likely length. That is unknown before the method's first response to this peer.
+    fn expected(self) -> (Arc<Holder>, Option<u64>) {
+        let limits = &self.peer.limits().incoming;
+        let of_name = limits.calls_of(self.name);
+        let len = of_name.response_len.load(Relaxed) as u64;
+        let is_known = len > 0 || limits.has_had_small_response(self.name);
+        (Arc::clone(&of_name.responses(&self.peer.memory).holder), is_known.then_some(len))
     }
 
     /// The response was small, although memory was reserved for it.
@@ -119,12 +119,13 @@ impl Throttle<'_> {
         if let memory @ Some(_) = self.try_reserve() {
             return Ok(memory);
         }
-        let (holder, len) = self.expected();
+        let (holder, expected) = self.expected();
+        let len = expected.unwrap_or(0);
         let waiting = async {
             while !self.unsent.is_closed() {
                 tokio::select! {
                     biased;
-                    memory = holder.wait_for(len, || holder.try_charge_first(len)) => return Some(memory),
+                    memory = holder.wait_for(len, || holder.try_charge_first(expected)) => return Some(memory),
                     () = self.unsent.closed() => {}
                 }
             }
