@@ -66,9 +66,8 @@ impl ClusterTransport {
     /// [`BindError::Identity`] says which file is invalid and why. The other errors are those of [`renew`](Self::renew).
     ///
     /// After an error, the node keeps its certificate and key, but applies the readable CRLs of the new bundle. If the
-    /// certificate file is unchanged and the bundle is intact, it applies the whole bundle.
-    /// So a node whose own certificate is revoked or has expired
-    /// still disconnects revoked peers.
+    /// certificate file is unchanged and the bundle is intact, it applies the whole bundle. So a node whose own certificate is
+    /// revoked or has expired still disconnects revoked peers.
     pub fn renew_from_files(&self, files: &IdentityFiles) -> Result<(), BindError> {
         let node = self.node();
         let (present, now) = (node.identities.present(), node.config.wall_clock.now());
