@@ -1,8 +1,8 @@
 //! A node in a process of its own, which can be killed.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Lines};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{ChildStdout, Stdio};
 
 use cluster_quic::Address;
 use kit::process::{self, child};
@@ -10,6 +10,8 @@ use kit::process::{self, child};
 pub(crate) struct Process {
     child: process::Process,
     pub(crate) address: Address,
+    /// After a minute the child's test harness prints a line, and exits if that fails.
+    _stdout: Lines<BufReader<ChildStdout>>,
 }
 
 impl Process {
@@ -30,7 +32,7 @@ impl Process {
                 break address.parse().unwrap();
             }
         };
-        Self { child: process::Process(child), address }
+        Self { child: process::Process(child), address, _stdout: lines }
     }
 
     /// Ends the process with `SIGKILL`, so that it says goodbye to nobody.
