@@ -94,5 +94,6 @@ async fn check(end: End, jobs: u64, is_simulated: bool) {
         "{end:?}, {jobs} jobs, {is_simulated}"
     );
     let report = server.shutdown(10 * SECOND).await;
-    assert!(report.is_clean() && report.took < SECOND, "{end:?}, {jobs} jobs: {report:?}");
+    let limit = if end == End::Crashes { SECOND } else { MS(100) };
+    assert!(report.is_clean() && report.took < limit, "{end:?}, {jobs} jobs: {report:?}");
 }
