@@ -392,7 +392,8 @@ pub struct ShutdownReport {
     /// [finite](crate::Feed::finite) feed that outlasts the deadline also counts as an interrupted byte stream, and then the
     /// report is not clean.
     pub interrupted_subscriptions: u64,
-    /// How many messages from peers were still in the mailboxes of atomr actors at the deadline. Their senders report them as lost.
+    /// How many messages were still in the mailboxes of atomr actors at the deadline. Peers report theirs as lost. Those that
+    /// this node has sent stay in the mailbox, and are reported if the actor stops first.
     pub interrupted_messages: u64,
     /// How long the shutdown took.
     pub took: Duration,
