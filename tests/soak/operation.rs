@@ -94,6 +94,8 @@ pub(crate) struct Failure {
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Cause {
     Deadline,
+    /// An ask to an unreachable node ends at its deadline, or when the cluster removes that node.
+    DeadlineOrRemoval,
     Unreachable,
     /// gRPC does not wait for a peer that has not started.
     PortClosed,

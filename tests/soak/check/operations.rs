@@ -1,6 +1,6 @@
 //! An operation fails or is slow only if a fault that excuses it overlapped it, and none outlives its deadline.
 
-use super::{Excuses, History, Violation};
+use super::{Excuses, History, Process, Violation};
 use crate::journal::{Entry, Seconds, Span};
 use crate::operation::{Cause, Kind, Operation, Outcome};
 
@@ -10,7 +10,7 @@ const TIMER_SLACK: Seconds = 0.3;
 pub(super) fn check(history: &History, excuses: &Excuses, found: &mut Vec<Violation>) {
     for process in &history.processes {
         for (span, operation) in process.operations() {
-            if let Some(rule) = broken_rule(process.life.member, operation, &span, excuses) {
+            if let Some(rule) = broken_rule(history, process, operation, &span, excuses) {
                 let Operation { kind, to, bytes, outcome, .. } = operation;
                 let took = span.end - span.start;
                 let text = format!("{kind:?} to n{to}, {bytes} B, after {took:.2} s: {outcome:?}");
@@ -26,11 +26,13 @@ pub(super) fn check(history: &History, excuses: &Excuses, found: &mut Vec<Violat
 }
 
 fn broken_rule(
-    member: usize,
+    history: &History,
+    process: &Process,
     operation: &Operation,
     span: &Span,
     excuses: &Excuses,
 ) -> Option<&'static str> {
+    let member = process.life.member;
     let (pair, took) = ((member, operation.to), span.end - span.start);
     let exposed = operation.since..span.end;
     if let Outcome::Failed(failure) = &operation.outcome {
@@ -59,8 +61,13 @@ fn broken_rule(
             Cause::Deadline if operation.kind == Kind::Shutdown => {
                 (operation.limit.is_some_and(|limit| took > limit * 0.79), "early timeout")
             }
+            Cause::DeadlineOrRemoval
+                if has_removed(history, process, operation.to, span, excuses) =>
+            {
+                (true, "early timeout")
+            }
             // If it has waited for its deadline, it is judged as slow.
-            Cause::Deadline => {
+            Cause::Deadline | Cause::DeadlineOrRemoval => {
                 (operation.limit.is_none_or(|limit| took > limit - 0.01), "early timeout")
             }
         };
@@ -75,4 +82,19 @@ fn broken_rule(
         return Some("outlived its deadline");
     }
     excuses.is_slow(member, operation, span).then_some("slow")
+}
+
+/// Whether `process` has removed a process of `member` within `span`. It may record that a moment later.
+fn has_removed(
+    history: &History,
+    process: &Process,
+    member: usize,
+    span: &Span,
+    excuses: &Excuses,
+) -> bool {
+    let removed = history.processes.iter().filter(|other| other.life.member == member);
+    removed.filter_map(|other| process.removal_of(other)).any(|at| {
+        let stalled = excuses.stalled(&[process.life.member], &(span.start..at));
+        (span.start..span.end + TIMER_SLACK + stalled).contains(&at)
+    })
 }

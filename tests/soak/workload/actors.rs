@@ -69,7 +69,7 @@ fn failure(error: CallError) -> Failure {
     let cause = match &error {
         CallError::Unreachable { reason: AssociationError::Quarantined, .. } => None,
         CallError::Unreachable { reason: AssociationError::Goodbye, .. } => Some(Cause::Broken),
-        CallError::Unreachable { .. } => Some(Cause::Deadline),
+        CallError::Unreachable { .. } => Some(Cause::DeadlineOrRemoval),
         _ => None,
     };
     let failure = Failure::from(error);

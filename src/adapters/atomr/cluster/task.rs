@@ -179,7 +179,7 @@ impl Driver {
             return;
         }
         log(&changes.events, &before, &self.listing);
-        self.inform_actors(&before);
+        self.show_members_to_actors();
         let _ = self.updates.send((self.listing.clone(), changes.events));
         for Record { address, incarnation, .. } in changes.downed {
             let Ok(peer) = self.transport.peer(&address) else { continue };
@@ -188,19 +188,20 @@ impl Driver {
                 peer.quarantine(incarnation);
             }
         }
+        // After the quarantine, which an ask then names as its cause.
+        for (address, listed) in &before.members {
+            if self.listing.members.get(address).is_none_or(|it| it.record.id != listed.record.id) {
+                self.actors.on_removed(address, listed.record.incarnation);
+            }
+        }
     }
 
-    fn inform_actors(&self, before: &Listing) {
+    fn show_members_to_actors(&self) {
         let Listing { members, has_joined, removal, .. } = &self.listing;
         match removal {
             Some(_) => self.actors.on_members(std::iter::empty()),
             None if *has_joined => self.actors.on_members(members.keys().cloned()),
             None => {}
-        }
-        for (address, listed) in &before.members {
-            if members.get(address).is_none_or(|now| now.record.id != listed.record.id) {
-                self.actors.on_removed(address, listed.record.incarnation);
-            }
         }
     }
 
