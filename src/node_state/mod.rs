@@ -35,6 +35,7 @@ mod feed_turns;
 mod identities;
 pub(crate) mod log_limit;
 pub(crate) mod memory;
+mod shared_items;
 mod subscriptions;
 
 pub(crate) use feed_turns::{FeedTurns, Load, SMALL_BATCH_BYTES};
@@ -85,6 +86,7 @@ pub(crate) struct NodeState {
     pub(crate) identities: Identities,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) feed_turns: FeedTurns,
+    pub(crate) shared_items: shared_items::SharedItems,
     pub(crate) actor_tasks: actor_tasks::ActorTasks,
     /// The values that peers add to every request of this node.
     pub(crate) context: Arc<NodeContext>,
@@ -112,6 +114,7 @@ impl NodeState {
             identities: Identities::default(),
             subscriptions: Subscriptions::default(),
             feed_turns: FeedTurns::new(&runtime),
+            shared_items: Default::default(),
             actor_tasks: Default::default(),
             context: Arc::default(),
             parent: None,

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use cluster_quic::simulation::{Link, Simulation};
-use cluster_quic::{ClusterTransport, Config, Feed, Method, Subscription};
+use cluster_quic::{ClusterTransport, Config, Duplex, Feed, Method, Subscription};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use kit::star::Star;
@@ -121,6 +121,34 @@ async fn items_that_wait_for_memory_can_be_read_in_any_order_and_do_not_hold_up_
     assert!(report.took < 5 * SECOND && report.interrupted_subscriptions > 0, "{report:?}");
 }
 
+#[test]
+fn generated_duplex_broadcasts_stay_within_the_total() {
+    const CHAT: Duplex<(), (), Value> = Duplex::new("chat");
+    over_seeds("generated_duplex_broadcasts", async |mut random| {
+        let len = random.pick(&[MIB, 4 * MIB]);
+        let (_simulation, server, clients) = nodes(random.pick(&[10, 50]));
+        let (start, started) = watch::channel(());
+        CHAT.serve_with(&server, started, move |mut started, _, (), _items, mut out| async move {
+            started.changed().await.unwrap();
+            Ok(out.send(&Value(Cow::Borrowed(&ZEROS[..len]))).await?)
+        })
+        .unwrap();
+        let open = |client| CHAT.open(client, server.address(), &());
+        let streams = join_all(clients.iter().cycle().take(600 * MIB / len).map(open)).await;
+        start.send(()).unwrap();
+        for stream in streams {
+            sleep(MS(1)).await;
+            assert!(
+                server.used_memory() <= TOTAL_BYTES as u64,
+                "{} MiB",
+                server.used_memory() >> 20
+            );
+            let (_sender, mut items) = stream.unwrap();
+            assert_eq!(items.recv().await.unwrap().unwrap().0.len(), len);
+        }
+    });
+}
+
 async fn feeds_are_opened_first_and_read_later(feeds: usize, rows: usize, len: usize) {
     const ROWS: Feed<(), ByteBuf> = Feed::new("rows").finite();
     let (_simulation, server, clients) = nodes(1);
@@ -152,28 +180,39 @@ fn generated_feeds_that_fit_can_be_opened_first() {
     });
 }
 
+const FETCH: Method<usize, ByteBuf> = Method::new("fetch");
+
+fn fetch_server() -> Star {
+    let star = Star::new(1, 100.0, |config| config.total_memory(TOTAL_BYTES as u64));
+    let fetch = async |_, len| {
+        sleep(MS(5)).await;
+        Ok(vec![0; len].into())
+    };
+    FETCH.serve(&star.server, fetch).unwrap();
+    star
+}
+
+/// Adds `readers` that each ask for 128 MiB in responses of `len` bytes, and crash.
+async fn stall(star: &mut Star, readers: usize, len: usize) -> impl Sized + use<> {
+    let mut fetches = JoinSet::new();
+    for _ in 0..readers {
+        let to = star.client().await.address().clone();
+        fetches.extend((0..128 * MIB / len).map(|_| FETCH.call(&star.last(), &to, &len)));
+        sleep(MS(50)).await;
+        star.simulation.crash(star.last().address());
+    }
+    assert!(star.server.used_memory() > TOTAL_BYTES as u64 / 100 * 83);
+    fetches
+}
+
 #[test]
 fn generated_stalled_readers_let_small_calls_pass() {
-    const FETCH: Method<usize, ByteBuf> = Method::new("fetch");
     over_seeds("generated_stalled_readers", async |mut random| {
-        let mut star = Star::new(1, 100.0, |config| config.total_memory(TOTAL_BYTES as u64));
-        FETCH
-            .serve(&star.server, async |_, len| {
-                sleep(MS(5)).await;
-                Ok(vec![0; len].into())
-            })
-            .unwrap();
+        let mut star = fetch_server();
         let to = star.bystander().await.address().clone();
-        let (bystander, len) = (star.last(), random.pick(&[2 * MIB, 4 * MIB, 8 * MIB]));
+        let bystander = star.last();
         FETCH.call(&bystander, &to, &10).await.unwrap();
-        let mut fetches = JoinSet::new();
-        for _ in 0..20 {
-            star.client().await;
-            fetches.extend((0..128 * MIB / len).map(|_| FETCH.call(&star.last(), &to, &len)));
-            sleep(MS(50)).await;
-            star.simulation.crash(star.last().address());
-        }
-        assert!(star.server.used_memory() > TOTAL_BYTES as u64 / 100 * 83);
+        let _fetches = stall(&mut star, 20, random.pick(&[2 * MIB, 4 * MIB, 8 * MIB])).await;
         for len in [10, 3000, 20_000, 10] {
             let calls = join_all((0..3).map(|_| FETCH.call(&bystander, &to, &len).within(MS(100))));
             calls.await.into_iter().for_each(|response| assert_eq!(response.unwrap().len(), len));

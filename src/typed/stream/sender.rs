@@ -35,6 +35,10 @@ impl Outflow {
         Self { writer, watch, turn: SerdeTurn::default() }
     }
 
+    pub(super) fn encode(&self, item: &impl Serialize) -> Result<Bytes, CallError> {
+        Ok(self.writer.node.shared_items.share(encode_value(Kind::Item, item)?))
+    }
+
     pub(super) async fn send(&mut self, frame: Bytes) -> Result<(), CallError> {
         if self.turn.is_over() {
             let _memory = self.writer.charge_unsent(&frame);
@@ -144,7 +148,7 @@ impl<T, E> ItemSender<T, E> {
     where
         T: Serialize,
     {
-        let frame = encode_value(Kind::Item, item);
+        let frame = self.outflow.encode(item);
         async {
             if let Some(report) = &mut self.of_handler {
                 // Another task may fail, and leave the sender to the handler.

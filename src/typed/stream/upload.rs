@@ -14,12 +14,10 @@ use crate::error::{CallError, HandlerExists};
 use crate::payload::cbor;
 use crate::peer::Peer;
 use crate::transport::{ClusterTransport, WeakTransport};
-use crate::typed::frames::encode_value;
 use crate::typed::opening::Shape;
 use crate::typed::receiver::{Ending, Errors, Inflow};
 use crate::typed::{ItemReceiver, MethodError, Opening, declaration};
 use crate::wire::address::Address;
-use crate::wire::items::Kind;
 
 /// Declares a client-streaming RPC. The caller sends a request of the type `Q`, followed by any number of items `T`. The
 /// handler responds with one `R`, or with the application's error `E`.
@@ -226,7 +224,7 @@ impl<T, R, E> Uploading<T, R, E> {
     where
         T: Serialize,
     {
-        let frame = encode_value(Kind::Item, item);
+        let frame = self.outflow.encode(item);
         async {
             let ending = match async { self.outflow.send(frame?).await }.await {
                 Ok(()) => return Ok(()),

@@ -47,7 +47,7 @@ struct Background {
     joined: Option<Vec<u8>>,
     /// When the last small item was written at once.
     written_at: Option<Instant>,
-    /// The length of the buffer that the task is writing.
+    /// The length of the joined frames that the task is writing.
     writing: usize,
     /// For `writing` and `joined`.
     memory: Charge,
@@ -131,9 +131,13 @@ impl FrameWriter {
         self.monitor.iter().for_each(|monitor| monitor.set_read_ahead(bytes));
     }
 
-    /// The memory of a `frame` that has to wait before it is sent.
-    pub(crate) fn charge_unsent(&self, frame: &Bytes) -> Charge {
-        self.background.lock().memory.holder().charge(frame.len() as u64)
+    /// The memory of a `frame` that has to wait before it is sent. Other streams may have the same large buffer.
+    pub(crate) fn charge_unsent(&self, frame: &[u8]) -> Arc<Charge> {
+        let holder = Arc::clone(self.background.lock().memory.holder());
+        match frame.len() {
+            len @ ..READ_BUFFER => Arc::new(holder.charge(len as u64)),
+            _ => holder.charge_shared(frame),
+        }
     }
 
     /// Waits until the last frame is written.
@@ -168,7 +172,7 @@ impl FrameWriter {
         let now = Instant::now();
         let written_at = self.background.lock().written_at.replace(now);
         if written_at.is_some_and(|at| now - at < BURST_GAP) {
-            vacancy.send_in_task(Bytes::new(), 0, frame.into());
+            vacancy.send_in_task(Bytes::new(), None, frame.into());
             return Ok(());
         }
         vacancy.send(frame)
@@ -219,22 +223,25 @@ impl FrameWriter {
 }
 
 impl Vacancy<'_> {
-    pub(crate) fn send(mut self, mut frames: Bytes) -> Result<(), CallError> {
-        let len = frames.len();
+    pub(crate) fn send(mut self, frames: Bytes) -> Result<(), CallError> {
+        let mut rest = frames.clone();
         // Few bytes are copied, because their buffer may be much larger.
-        let written = match len {
-            ..READ_BUFFER => unconstrained(self.writer.write_all_buf(&mut frames)).now_or_never(),
-            _ => self.writer.write_shared(&mut frames).now_or_never(),
+        let written = match frames.len() {
+            ..READ_BUFFER => unconstrained(self.writer.write_all_buf(&mut rest)).now_or_never(),
+            _ => self.writer.write_shared(&mut rest).now_or_never(),
         };
         match written {
             Some(written) => written.map_err(call_error)?,
-            None => self.send_in_task(frames, len, Vec::new()),
+            None => {
+                let memory = self.of.charge_unsent(&frames);
+                self.send_in_task(rest, Some(memory), Vec::new());
+            }
         }
         Ok(())
     }
 
-    /// Lets a task write `first`, which is the rest of a buffer of `len` bytes, and then all frames that have `joined` by then.
-    fn send_in_task(self, first: Bytes, len: usize, joined: Vec<u8>) {
+    /// Lets a task write `first`, which is the rest of the buffer that `memory` is for, and then all frames that have `joined` by then.
+    fn send_in_task(self, first: Bytes, mut memory: Option<Arc<Charge>>, joined: Vec<u8>) {
         let Self { of, mut writer } = self;
         let shared = Arc::downgrade(&of.background);
         // On another thread than the sender, the task would otherwise take the frames one by one.
@@ -245,6 +252,7 @@ impl Vacancy<'_> {
             loop {
                 // The writer keeps an error for the next call.
                 let is_open = writer.write_shared(&mut next).await.is_ok();
+                drop(memory.take());
                 if let Some(node) = &across_runtimes {
                     node.after_application_tasks().await;
                 }
@@ -264,7 +272,6 @@ impl Vacancy<'_> {
         // Locked first, because the task may end, and the next frame be sent, before this returns.
         let mut background = of.background.lock();
         background.joined = Some(joined);
-        background.writing = len;
         background.update_charge();
         background.task.insert(JoinSet::new()).spawn_on(write, &of.node.runtime);
     }
