@@ -35,7 +35,7 @@ impl ClusterTransport {
         self.downgrade().with_context(context)
     }
 
-    /// Attaches the values of `context`, such as a tenant, to every request that this node sends from now on. That covers typed
+    /// Attaches the values of `context`, such as a token, to every request that this node sends from now on. That covers typed
     /// and raw calls, subscriptions, streams and tells, and the messages of gossip topics. Call it again to replace the values.
     /// The deadline of `context` is ignored.
     ///
@@ -50,8 +50,8 @@ impl ClusterTransport {
     /// The values travel before the first request of a connection, and again after a change. That request waits one RTT for
     /// them.
     ///
-    /// The receiver uses the latest values that it has received, even for tells that were queued earlier. So
-    /// [`flush`](Self::flush) before you withdraw a value.
+    /// The values describe the node, so the receiver uses the latest ones even for tells that were queued earlier. For a value that
+    /// belongs to a request, such as its tenant, use [`with_context`](Self::with_context).
     ///
     /// # Errors
     /// [`ContextTooLarge`]: the values take more than 8000 bytes.

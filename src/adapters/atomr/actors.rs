@@ -333,14 +333,9 @@ impl RemoteActors {
     /// its own, for example through `atomr-cluster`:
     /// `node.start(daemon.gossip_inbox(), remote.or_else(sink))`.
     ///
-    /// `sink` also gets the messages for actors that have stopped. To report one as lost, return an error from its `try_deliver`.
+    /// `sink` gets no message for an actor that has stopped, because that is reported to its sender as lost.
     pub fn or_else(&self, sink: impl Into<TellSink>) -> TellSink {
-        let TellSink { sink, blocks, .. } = sink.into();
-        TellSink { blocks, ..self.sink(Some(sink)) }
-    }
-
-    /// Like [`or_else`](Self::or_else), but a message for an actor that has stopped returns to its sender.
-    pub(super) fn beside(&self, sink: TellSink) -> TellSink {
+        let sink = sink.into();
         let others = Arc::new(NoActorMessages { actors: Arc::clone(&self.inner), sink: sink.sink });
         TellSink { blocks: sink.blocks, ..self.sink(Some(others)) }
     }

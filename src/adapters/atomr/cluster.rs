@@ -286,8 +286,8 @@ impl ClusterBuilder {
         Self { bus, ..self }
     }
 
-    /// Passes the raw tells that are not for an exposed actor to `sink`. It gets no message of a type that an exposed actor takes or
-    /// has taken, because that returns to its sender as a dead letter. Topics and prefix handlers need no such call.
+    /// Passes the raw tells that are not for an exposed actor to `sink`. It gets no actor's message of a type that an exposed actor takes
+    /// or has taken, because that returns to its sender as a dead letter. Topics and prefix handlers need no such call.
     pub fn sink(self, sink: impl Into<TellSink>) -> Self {
         Self { sink: Some(sink.into()), ..self }
     }
@@ -330,7 +330,7 @@ impl ClusterBuilder {
         if node.handlers().gossip.inbox.is_set() {
             return Err(HandlerExists::new(HandlerId::Gossip).into());
         }
-        node.on_tell_sink(sink.map_or_else(|| (&actors).into(), |sink| actors.beside(sink)))?;
+        node.on_tell_sink(sink.map_or_else(|| (&actors).into(), |sink| actors.or_else(sink)))?;
         node.set_gossip_receiver(Box::new(inbox))?;
         actors.on_joining();
 

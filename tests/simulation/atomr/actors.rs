@@ -327,3 +327,20 @@ async fn flood_to_a_slow_link_stays_within_the_lane_budget() {
     peer.flush().await.unwrap();
     assert_eq!(inbox.recv_many(&mut Vec::new(), 1000).await, 500);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_sink_beside_the_actors_does_not_hide_that_one_has_stopped() {
+    let simulation = Simulation::new(1, Link::new());
+    let a = Node::start(&simulation, 0).await;
+    let transport =
+        simulation.start(Config::builder("sys").build().unwrap(), &host_name(1)).unwrap();
+    let system = ActorSystem::create("sys", Default::default()).await.unwrap();
+    let (actors, sink) = (RemoteActors::new(&system, &transport), RecordingSink::new());
+    transport.on_tell_sink(actors.or_else(Arc::clone(&sink))).unwrap();
+    let b = Node { transport, system, actors };
+    b.spawn("gone", |_, _: u32| {}).stop();
+    sleep(secs(1)).await;
+    a.handle(1, "gone").tell(1_u32);
+    assert!(matches!(a.transport.flush(&address(1)).await, Err(FlushError::Lost { .. })));
+    assert!(sink.is_empty());
+}

@@ -130,7 +130,8 @@ impl RemoteMessageSink for NoActorMessages {
         arrival: Arrival<'_>,
         tell: RemoteTellRef<'_>,
     ) -> Result<(), Undelivered> {
-        if self.actors.manifests.read().contains(tell.manifest) {
+        let is_same = |own: &&str| compare_types(own, tell.manifest).is_some();
+        if raw::is_marked(tell.payload) && self.actors.manifests.read().iter().any(is_same) {
             return Err(not_exposed(tell.target_path));
         }
         self.sink.deliver_or_return(arrival, tell)
