@@ -4,7 +4,7 @@ use bytes::BytesMut;
 
 use crate::error::{CallError, SendError};
 use crate::peer::Peer;
-use crate::peer::outbound::Loss;
+use crate::peer::outbound::{Loss, Receipt};
 use crate::telemetry::event::LostReason;
 use crate::wire::frame::{self, RemoteTellRef};
 
@@ -13,6 +13,17 @@ impl Peer {
     pub(crate) fn send_over_budget(&self, tell: &RemoteTellRef<'_>) -> Result<(), SendError<()>> {
         let pushed = self.0.lanes.push(tell, |lane, routed| lane.push_over_budget(routed, None));
         self.0.pushed(pushed, ())
+    }
+
+    /// The same, with a receipt.
+    pub(crate) fn confirm_over_budget(
+        &self,
+        tell: &RemoteTellRef<'_>,
+    ) -> Result<Receipt, SendError<()>> {
+        let receipt = Receipt::default();
+        let pushed =
+            self.0.lanes.push(tell, |lane, routed| lane.push_over_budget(routed, Some(&receipt)));
+        self.0.pushed(pushed, ()).map(|()| receipt)
     }
 
     /// Counts and reports the loss of a tell that was never queued, like that of any other.

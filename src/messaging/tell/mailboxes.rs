@@ -12,7 +12,8 @@ use crate::peer::outbound::{Refused, Ticket};
 use crate::peer::shared::refusal;
 use crate::peer::windows::Ticketed;
 use crate::util::tasks::{use_budget, wait_for_budget};
-use crate::wire::frame::RemoteTellRef;
+use crate::wire::frame::{RemoteTellRef, TellDecoder, next_frame};
+use crate::wire::lane::TargetHash;
 
 impl Peer {
     /// Never waits, and ignores all budgets.
@@ -137,5 +138,36 @@ impl Peer {
                 true
             }
         }
+    }
+
+    /// Takes back the messages that wait for the window of `target`, and passes them to `take`. They are not reported as lost.
+    pub(crate) fn recall_held(&self, target: TargetHash, mut take: impl FnMut(&RemoteTellRef<'_>)) {
+        let held = self.0.outboxes.lock().recall(target);
+        self.0.outboxes.released.notify_waiters();
+        for frames in held {
+            let (mut rest, mut decoder) = (&frames[..], TellDecoder::default());
+            while let Some(Ok(tell)) = next_frame(&mut rest).map(|frame| decoder.decode(frame)) {
+                take(&tell);
+            }
+        }
+    }
+
+    /// Takes back those tells in the lanes that were never sent, and for which `take` returns `true`. They are not reported as lost.
+    /// `void` must turn a frame into one that the peer ignores.
+    pub(crate) fn recall_unsent(
+        &self,
+        mut take: impl FnMut(&RemoteTellRef<'_>) -> bool,
+        void: fn(&mut [u8]),
+    ) {
+        let mut take = |mut frame: &[u8]| {
+            let tell =
+                next_frame(&mut frame).and_then(|frame| TellDecoder::default().decode(frame).ok());
+            tell.is_some_and(|tell| take(&tell))
+        };
+        let lanes = &self.0.lanes;
+        // A target that is moving to another lane has its newer tells there.
+        let mut order = Vec::from_iter(0..lanes.len());
+        order.sort_by_cached_key(|lane| lanes.source_of(*lane).is_some());
+        order.into_iter().for_each(|lane| lanes[lane].recall(&mut take, void));
     }
 }

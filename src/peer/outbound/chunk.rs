@@ -9,9 +9,15 @@ pub(super) struct Chunk {
     pub(super) first: u64,
     pub(super) frames: u64,
     pub(super) bytes: Bytes,
+    /// Whether its tells were taken back, so that they cannot be lost.
+    pub(super) is_recalled: bool,
 }
 
 impl Chunk {
+    pub(super) fn new(first: u64, frames: u64, bytes: Bytes) -> Self {
+        Self { first, frames, bytes, is_recalled: false }
+    }
+
     /// The sequence number after its last frame.
     pub(super) fn end(&self) -> u64 {
         self.first + self.frames
@@ -22,7 +28,7 @@ impl Chunk {
         let frames = at - self.first;
         // This node encoded the chunk itself, so it has whole frames, and as many as were counted.
         let len = frame::whole_frames(&self.bytes, frames).map_or(self.bytes.len(), |(_, len)| len);
-        let head = Self { first: self.first, frames, bytes: self.bytes.slice(..len) };
+        let head = Self { frames, bytes: self.bytes.slice(..len), ..*self };
         self.bytes.advance(len);
         self.first = at;
         self.frames -= frames;

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::sync::Notify;
+use tokio::sync::futures::OwnedNotified;
 use tokio::time::Instant;
 
 use super::receipts::LostTell;
@@ -248,6 +249,23 @@ impl State {
     #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
     pub(crate) fn changed(&mut self, ticket: Ticket) -> Arc<Notify> {
         Arc::clone(self.by_target.entry(ticket.target).or_default().changed.get_or_insert_default())
+    }
+
+    /// `None` if all messages to `target` are settled. Otherwise notified when that may have changed, unless some are held.
+    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
+    pub(crate) fn unsettled(&mut self, target: TargetHash) -> Option<OwnedNotified> {
+        Some(
+            Arc::clone(self.by_target.get_mut(&target)?.changed.get_or_insert_default())
+                .notified_owned(),
+        )
+    }
+
+    /// Takes back the frames that are held for `target`.
+    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
+    pub(crate) fn recall(&mut self, target: TargetHash) -> Vec<BytesMut> {
+        let held = Vec::from_iter(std::iter::from_fn(|| Some(self.remove(target, 0)?.frames)));
+        self.tidy(target);
+        held
     }
 
     /// Has all waiting senders look again.

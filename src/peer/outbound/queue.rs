@@ -225,18 +225,28 @@ impl Queue {
 
     /// Gives up the deferred frames, and the others before `next`.
     pub(super) fn lose(&mut self, next: u64, reason: LostReason) -> Option<Loss> {
-        let sent = self.sent.min(next).saturating_sub(self.acked);
+        let sent_end = self.sent;
         self.receipts.settle(next, Err(reason), self.sent);
         let mut chunks = Vec::new();
         let mut kept = std::mem::take(&mut self.deferred);
         let deferred = kept.settle(0..self.acked, |frames| chunks.push(frames));
-        let (frames, bytes) = self.take_before(next, |gone, _| {
+        let Lost { mut frames, mut bytes } = deferred;
+        let (mut sent, mut recalled) = (frames, Lost::default());
+        self.take_before(next, |gone, _| {
             kept.on_loss(&gone);
+            if gone.is_recalled {
+                recalled.frames += gone.frames;
+                recalled.bytes += gone.bytes.len() as u64;
+                return;
+            }
+            frames += gone.frames;
+            bytes += gone.bytes.len() as u64;
+            sent += gone.end().min(sent_end).saturating_sub(gone.first);
             chunks.push(gone.bytes);
         });
         self.deferred = kept;
-        let (frames, bytes) = (frames + deferred.frames, bytes + deferred.bytes);
-        let sent = sent + deferred.frames;
+        self.totals.acked_frames += recalled.frames;
+        self.totals.acked_bytes += recalled.bytes;
         let lost = &mut self.totals.lost[reason as usize];
         lost.frames += frames;
         lost.bytes += bytes;
@@ -273,7 +283,7 @@ impl Queue {
     /// Appends an encoded frame as a chunk of its own.
     pub(super) fn append_large(&mut self, bytes: Bytes) {
         self.seal();
-        self.chunks.push_back(Chunk { first: self.next, frames: 1, bytes });
+        self.chunks.push_back(Chunk::new(self.next, 1, bytes));
         self.next += 1;
     }
 
@@ -331,7 +341,7 @@ impl Queue {
             let frames = std::mem::take(&mut self.tail_frames);
             let bytes = self.tail.split().freeze();
             let first = self.next - self.staged_frames - frames;
-            self.chunks.push_back(Chunk { first, frames, bytes });
+            self.chunks.push_back(Chunk::new(first, frames, bytes));
         }
     }
 

@@ -65,4 +65,23 @@ impl TellLane {
         q.chunks[index].bytes = voided.into();
         true
     }
+
+    /// Passes each frame that was never sent to `take`. If that returns `true`, `void` overwrites the frame, and it cannot be lost.
+    #[cfg(feature = "atomr")]
+    pub(crate) fn recall(&self, take: &mut impl FnMut(&[u8]) -> bool, void: fn(&mut [u8])) {
+        let q = &mut *self.queue.lock();
+        q.split_at(q.sent);
+        let unsent = q.chunks.split_off(q.chunks.partition_point(|chunk| chunk.first < q.sent));
+        for mut rest in unsent {
+            while rest.frames > 0 {
+                let mut frame = rest.split_to(rest.first + 1);
+                if take(&frame.bytes) {
+                    let mut voided = frame.bytes.to_vec();
+                    void(&mut voided);
+                    (frame.bytes, frame.is_recalled) = (voided.into(), true);
+                }
+                q.chunks.push_back(frame);
+            }
+        }
+    }
 }
