@@ -38,6 +38,17 @@ pub mod tutorial {}
 #[doc = include_str!("../docs/guide.md")]
 pub mod guide {}
 
+/// One actor for each key, and one for the whole cluster.
+///
+/// [dead letters]: crate::ClusterTransport::on_dead_letter
+/// [lease]: crate::atomr::ClusterBuilder::lease
+/// [member]: crate::atomr::Cluster
+/// [memory]: crate::ConfigBuilder::total_memory
+///
+#[cfg(feature = "atomr")]
+#[doc = include_str!("../docs/entities.md")]
+pub mod entities {}
+
 /// Forms a cluster from one shared secret.
 ///
 /// [certificates]: crate::Identity

@@ -34,15 +34,17 @@ use crate::wire::address::{Address, AddressError, SCHEME};
 use crate::wire::frame::{RemoteTell, RemoteTellRef};
 
 mod actors;
-mod cluster;
+pub(crate) mod cluster;
 pub(super) mod filter;
 mod notices;
+mod placement;
 #[cfg(test)]
 mod tests;
 pub mod upgrade;
 
 pub use actors::{
-    ActorHandle, Ask, RemoteActors, ReplyTo, SelectionError, Watchable, remote_sender,
+    ActorHandle, Ask, Entities, Entity, EntityError, EntityKind, EntityRef, Instance, RemoteActors,
+    ReplyTo, SelectionError, StartFailure, Watchable, remote_sender,
 };
 pub use cluster::{Cluster, ClusterBuilder, LeaveError, NotJoined, Removal, StartError};
 

@@ -1,5 +1,9 @@
 //! What the CLI shares with the library. Not a public API.
 
+#[cfg(feature = "atomr")]
+pub use crate::adapters::atomr::cluster::operator::{
+    MemberReport, NoReport, Report as ClusterReport, Request, operate,
+};
 pub use crate::config::values::{duration, listen, lookalike, size};
 use crate::config::{Config, ConfigBuilder, Tcp};
 use crate::error::BindError;

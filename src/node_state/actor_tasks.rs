@@ -38,6 +38,11 @@ pub(crate) struct ActorTask {
 
 #[cfg(feature = "atomr")]
 impl ActorTask {
+    /// The caller is the actor's task.
+    pub(crate) fn of_caller() -> Self {
+        Self { confirmed: task::try_id(), ..Self::default() }
+    }
+
     /// The caller has finished a message.
     pub(crate) fn with_caller(self) -> Self {
         let latest = task::try_id();

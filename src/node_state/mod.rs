@@ -24,6 +24,7 @@ use crate::node_state::log_limit::LogLimit;
 use crate::node_state::memory::Account;
 use crate::payload::context::NodeContext;
 use crate::telemetry::event::Event;
+use crate::telemetry::stats::ClusterStats;
 use crate::util::sync::{Mutex, RwLock};
 use crate::wire::address::{Address, Incarnation};
 
@@ -87,6 +88,8 @@ pub(crate) struct NodeState {
     pub(crate) subscriptions: Subscriptions,
     pub(crate) feed_turns: FeedTurns,
     pub(crate) shared_items: shared_items::SharedItems,
+    #[cfg_attr(not(any(feature = "atomr", feature = "metrics")), expect(dead_code))]
+    pub(crate) cluster_stats: Mutex<Option<ClusterStats>>,
     pub(crate) actor_tasks: actor_tasks::ActorTasks,
     /// The values that peers add to every request of this node.
     pub(crate) context: Arc<NodeContext>,
@@ -115,6 +118,7 @@ impl NodeState {
             subscriptions: Subscriptions::default(),
             feed_turns: FeedTurns::new(&runtime),
             shared_items: Default::default(),
+            cluster_stats: Mutex::default(),
             actor_tasks: Default::default(),
             context: Arc::default(),
             parent: None,
@@ -281,6 +285,11 @@ impl NodeState {
     /// Waits until the tasks are told to end, and returns their deadline.
     pub(crate) async fn closing(&self) -> Instant {
         *self.closing.wait().await
+    }
+
+    #[cfg(feature = "atomr")]
+    pub(crate) fn is_closing(&self) -> bool {
+        self.closing.initialized()
     }
 
     /// Marks the node as ended: all tasks have ended, and the socket is closed.

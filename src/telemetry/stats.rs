@@ -408,3 +408,24 @@ impl ShutdownReport {
             && self.interrupted_messages == 0
     }
 }
+
+/// The state of a node's `atomr::Cluster`, as of its last heartbeat.
+#[derive(Debug, Clone, Copy)]
+#[cfg_attr(not(feature = "metrics"), allow(dead_code))]
+pub(crate) struct ClusterStats {
+    /// By status.
+    pub(crate) members: [(&'static str, usize); 3],
+    pub(crate) unreachable: usize,
+    pub(crate) view: u64,
+    pub(crate) lease_end: tokio::time::Instant,
+    pub(crate) entities: EntityStats,
+}
+
+#[derive(Debug, Clone, Copy)]
+#[cfg_attr(not(feature = "metrics"), allow(dead_code))]
+pub(crate) struct EntityStats {
+    pub(crate) live: u64,
+    pub(crate) moved: u64,
+    /// The messages that wait for their entity's owner.
+    pub(crate) buffered: u64,
+}

@@ -30,7 +30,7 @@ mod call;
 mod incomplete;
 mod persist;
 mod quorum;
-mod rendezvous;
+pub(crate) mod rendezvous;
 mod retry;
 mod stream;
 

@@ -14,6 +14,7 @@ mod node;
 #[cfg(target_os = "linux")]
 mod node_end;
 mod odd_server;
+mod operate;
 mod ping;
 #[cfg(target_os = "linux")]
 mod process;

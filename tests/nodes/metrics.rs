@@ -598,3 +598,43 @@ async fn forgotten_clients_count_once_however_many_reports_have_seen_them() {
         assert_eq!(delivered(), sent);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_member_shows_its_cluster_and_its_entities() {
+    use cluster_quic::atomr::{Cluster, Entity, EntityKind, Instance};
+    use cluster_quic::simulation::{Link, Simulation};
+    use tokio::time::sleep;
+
+    struct Idle;
+    impl Entity for Idle {
+        type Msg = ();
+        async fn handle(&mut self, _: &Instance<Self>, (): ()) {}
+    }
+
+    let simulation = Simulation::new(1, Link::new());
+    let join = async |host| {
+        let node = simulation.start(Config::builder("sys").build().unwrap(), host).unwrap();
+        let system =
+            atomr_core::actor::ActorSystem::create("sys", Default::default()).await.unwrap();
+        let cluster = Cluster::builder(&system, &node).join(["a:1"]).unwrap();
+        let entities = cluster.entities("idle", async |_| Ok(Idle)).unwrap();
+        cluster.joined().await.unwrap();
+        (node, cluster, entities)
+    };
+    let (node, cluster, entities) = join("a").await;
+    (0..100).for_each(|key| entities.get(key.to_string()).unwrap().tell(()));
+    cluster.singleton(EntityKind::new("x").role("none"), async |_| Ok(Idle)).unwrap().tell(());
+    sleep(Duration::from_secs(2)).await;
+    let (other, _cluster, _) = join("b").await;
+    sleep(Duration::from_secs(2)).await;
+    simulation.crash(other.address());
+    sleep(Duration::from_secs(8)).await;
+
+    let text = Scrape::new(&node, Options::new()).text();
+    let value = |name| text.value(name, &[]);
+    assert_eq!(text.value("members", &[("status", "up")]), 2.0);
+    assert_eq!((value("members_unreachable"), value("entity_messages_buffered")), (1.0, 1.0));
+    assert_eq!(value("entities") + value("entity_moves_total"), 100.0);
+    assert!((30.0..70.0).contains(&value("entities")) && value("view_number") >= 2.0);
+    assert!((18.0..=20.0).contains(&value("lease_remaining_seconds")));
+}

@@ -7,6 +7,7 @@
 //! * `watch` is the watching side of death watch, and `watchers` the watched side. `monitor` checks the nodes of both.
 //! * `exposure` has the exposed actors, `mailbox` observes what they handle, and `sweeper` notices that they have stopped.
 //! * `startup` lets early messages wait for their actor, and `members` takes the news of a cluster.
+//! * `entities` has the actors that a cluster places.
 
 use std::any::type_name;
 use std::collections::HashSet;
@@ -34,6 +35,7 @@ use crate::wire::address::{Address, AddressError};
 use crate::wire::frame::FrameError;
 
 mod ask;
+mod entities;
 mod exposure;
 mod handle;
 mod incoming;
@@ -48,6 +50,8 @@ mod watchers;
 
 use ask::Asks;
 pub use ask::{Ask, ReplyTo};
+pub(super) use entities::Region;
+pub use entities::{Entities, Entity, EntityError, EntityKind, EntityRef, Instance, StartFailure};
 use exposure::Exposures;
 pub use handle::{ActorHandle, Watchable};
 use incoming::{Incoming, NoActorMessages};
@@ -160,6 +164,7 @@ struct Inner {
     /// Starts the task that checks the nodes of both.
     monitor: Once,
     asks: Asks,
+    entities: entities::State,
 }
 
 impl RemoteActors {
@@ -185,6 +190,7 @@ impl RemoteActors {
             watchers: Mutex::default(),
             monitor: Once::new(),
             asks: Asks::default(),
+            entities: Default::default(),
         });
         system.set_remote_provider(Arc::clone(&inner) as Arc<dyn RemoteProvider>);
         Self { system: system.clone(), inner }
@@ -284,7 +290,8 @@ impl RemoteActors {
     ) -> Option<Result<M, FrameError>> {
         let tell = &letter.tell;
         let is_told = tell.manifest == type_name::<M>()
-            && !matches!(tell.sender_path, Some(ASK_PATH | WITHDRAWN_PATH));
+            && !matches!(tell.sender_path, Some(ASK_PATH | WITHDRAWN_PATH))
+            && entities::Tag::of(tell).is_none_or(|tag| tag.ask.is_none());
         is_told.then(|| {
             self.inner.decode(cbor::Sender::SameType, tell.payload).map_err(FrameError::Decode)
         })
@@ -396,6 +403,10 @@ fn parse_address(text: &str) -> Result<Address, AddressError> {
 }
 
 impl Inner {
+    fn arc(&self) -> Arc<Self> {
+        self.this.upgrade().expect("`self` is alive")
+    }
+
     /// A handle to the actor at `path` on the node at `address`.
     fn remote(&self, address: &Address, path: &str) -> RemoteActor {
         let names = path.split('/').filter(|name| !name.is_empty());

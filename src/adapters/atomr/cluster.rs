@@ -1,8 +1,8 @@
 //! [`Cluster`]: a node's membership in an atomr cluster.
 //!
 //! * `protocol` is the state machine. It gets the time from `clock` and the state of the seeds from `census`.
-//! * Its messages travel in an `envelope`, and count only after `admission`.
-//! * `progress` notices that the application has stopped.
+//! * Its messages and those of an `operator` travel in an `envelope`, and count only after `admission`.
+//! * `progress` notices that the application has stopped, and `hosting` connects the node's `entities`.
 //! * `listing` turns its listings into atomr's snapshot and events, and `task` connects all that to the node.
 
 use std::fmt;
@@ -23,6 +23,7 @@ use crate::messaging::sink::{TellSink, gossip_inbox};
 use crate::peer::Peer;
 use crate::transport::ClusterTransport;
 use crate::transport::seeds::Seeds;
+use crate::typed::group::Group;
 use crate::util::hash::hash;
 use crate::util::standby::cover_on;
 use crate::wire::address::{Address, AddressError};
@@ -30,14 +31,18 @@ use crate::wire::address::{Address, AddressError};
 mod admission;
 mod census;
 mod clock;
+mod entities;
 mod envelope;
+mod hosting;
 mod listing;
+pub(crate) mod operator;
 mod progress;
 mod protocol;
 mod task;
 
 use admission::{Admission, Check};
 use clock::Clock;
+use hosting::Hosting;
 use listing::Listing;
 use progress::ProgressCheck;
 use protocol::{KeepMajorityOrOldest, LEASE_RANGE, Lease, Membership, ProcessId, Record, Voters};
@@ -83,6 +88,8 @@ pub struct Cluster {
     commands: mpsc::UnboundedSender<Command>,
     listing: watch::Receiver<Listing>,
     tenure: Arc<Tenure>,
+    roles: Arc<[String]>,
+    group: Arc<Group>,
 }
 
 impl fmt::Debug for Cluster {
@@ -128,7 +135,21 @@ impl Cluster {
         self.listing.borrow().snapshot(self.node.address())
     }
 
-    /// The member that joined first, and so runs the singletons. It stays the oldest until it is removed, even while it is
+    /// The members that are up, as a [`Group`] to call. It includes this node and unreachable members, and is empty until this node has
+    /// joined. After this node's removal it keeps the last of the others.
+    pub fn group(&self) -> Group {
+        Group::clone(&self.group)
+    }
+
+    /// Those members of the [`group`](Self::group) that have this [role](ClusterBuilder::roles).
+    pub fn group_with_role(&self, role: impl Into<String>) -> Group {
+        let (listing, role) = (self.listing.clone(), role.into());
+        self.group.filter(move |member| {
+            listing.borrow().members.get(member).is_some_and(|it| it.record.roles.contains(&role))
+        })
+    }
+
+    /// The member that joined first. It stays the oldest until it is removed, even while it is
     /// unreachable. `None` while this node is no member.
     pub fn oldest(&self) -> Option<Member> {
         let listing = self.listing.borrow();
@@ -138,11 +159,9 @@ impl Cluster {
     /// Whether this node is up and is the oldest member. That is true on at most one node at a time. It turns `false` the moment that
     /// the lease expires, also if the process was paused or its Linux or Windows machine suspended. So call this before each step that needs a singleton.
     pub fn is_oldest(&self) -> bool {
-        let Tenure { clock, oldest_until, is_leaving } = &*self.tenure;
-        let is_oldest = oldest_until.lock().is_some_and(|until| clock.now() < until);
         // The application has to see the predecessor's removal first.
-        is_oldest
-            && !is_leaving.load(Ordering::Relaxed)
+        self.tenure.holds(&self.tenure.oldest_until)
+            && !self.tenure.is_leaving.load(Ordering::Relaxed)
             && self.oldest().is_some_and(|oldest| oldest.address == self.address())
     }
 
@@ -198,6 +217,8 @@ impl Cluster {
 
     /// Leaves the cluster, which takes one to four heartbeats (seconds by default). The node stops being
     /// [the oldest](Self::is_oldest) at once, and the others remove it at least a heartbeat later. The node itself goes on running.
+    ///
+    /// Its [entities](Self::entities) move first, and this waits for the handlers that they are running. So do not await it in an entity.
     ///
     /// Cancelling the wait does not stop the leaving.
     ///
@@ -335,15 +356,19 @@ impl ClusterBuilder {
         actors.on_joining();
 
         let (address, incarnation) = (node.address().clone(), node.incarnation());
-        let own = Record { id: process_id(&node), address, incarnation, roles, lease };
+        let own =
+            Record { id: process_id(&node), address, incarnation, roles: roles.clone(), lease };
         let (commands, commanded) = mpsc::unbounded_channel();
         let (updates, updated) = mpsc::unbounded_channel();
         let (listings, listing) = watch::channel(Listing::default());
         let tenure = Arc::new(Tenure {
             clock: Clock::new(),
             oldest_until: Default::default(),
+            hosts_until: Default::default(),
             is_leaving: false.into(),
         });
+        let of_entities = Arc::clone(&tenure);
+        actors.region().start(own.id, move || of_entities.holds(&of_entities.hosts_until));
         let driver = Driver {
             membership: Membership::new(tenure.clock.now(), own, Voters::new(strategy)),
             admission: Admission::new(check),
@@ -353,10 +378,12 @@ impl ClusterBuilder {
             updates,
             tenure: Arc::clone(&tenure),
             progress: ProgressCheck::default(),
+            hosting: Hosting::new(actors.region()),
         };
         node.runtime().spawn(cover_on(node.runtime(), driver.run(seeds, gossip, commanded)));
         node.node().application.spawn(task::publish(updated, listings, bus.clone()));
-        Ok(Cluster { node, actors, bus, commands, listing, tenure })
+        let group = Arc::new(Group::watch(&node, listing.clone(), Listing::up));
+        Ok(Cluster { node, actors, bus, commands, listing, tenure, roles: roles.into(), group })
     }
 }
 

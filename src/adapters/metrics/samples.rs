@@ -220,6 +220,18 @@ pub(super) fn of_node(
     samples.gauges.insert(series(&t::HELD, None), node.held_bytes() as f64);
     samples.gauges.insert(series(&t::MEMORY_USED, None), node.used_memory() as f64);
     samples.gauges.insert(series(&t::MEMORY_TOTAL, None), node.total_memory() as f64);
+    if let Some(cluster) = *node.node().cluster_stats.lock() {
+        let mut gauge = |metric, word, value| samples.gauges.insert(series(metric, word), value);
+        for (status, count) in cluster.members {
+            gauge(&t::MEMBERS, Some(status), count as f64);
+        }
+        gauge(&t::UNREACHABLE_MEMBERS, None, cluster.unreachable as f64);
+        gauge(&t::VIEW, None, cluster.view as f64);
+        gauge(&t::LEASE, None, (cluster.lease_end - tokio::time::Instant::now()).as_secs_f64());
+        gauge(&t::ENTITIES, None, cluster.entities.live as f64);
+        gauge(&t::ENTITY_BUFFERED, None, cluster.entities.buffered as f64);
+        samples.counters.insert(series(&t::ENTITY_MOVES, None), cluster.entities.moved);
+    }
     if let Some(at) = node.identity_expires() {
         samples.gauges.insert(series(&t::OWN_EXPIRY, None), until(at, now));
     }

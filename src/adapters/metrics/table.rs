@@ -69,6 +69,14 @@ metrics! {
     REFUSED = Counter "connections_refused_total" Count NodeBy("reason"), "Connections from other nodes that were refused.";
     OWN_EXPIRY = Gauge "identity_expires_seconds" Seconds Node, "Time until the node's own certificate expires; negative once expired.";
 
+    MEMBERS = Gauge "members" Count NodeBy("status"), "Members of this node's atomr::Cluster, by status: up, leaving, down.";
+    UNREACHABLE_MEMBERS = Gauge "members_unreachable" Count Node, "Members that do not acknowledge this node's heartbeats.";
+    VIEW = Gauge "view_number" Count Node, "The number of the list of members that this node has. Members that agree have the same.";
+    LEASE = Gauge "lease_remaining_seconds" Seconds Node, "Time until this member downs itself, unless the others renew its lease.";
+    ENTITIES = Gauge "entities" Count Node, "Entities and singletons that run on this node.";
+    ENTITY_MOVES = Counter "entity_moves_total" Count Node, "Entities that this node has stopped because they have another owner.";
+    ENTITY_BUFFERED = Gauge "entity_messages_buffered" Count Node, "Messages that wait on this node because their entity is moving, or has no reachable owner.";
+
     METHOD_CALLS = Counter "method_calls_total" Count Method, "Calls, subscriptions and streams started. The side receiver counts tells and gossip topics by handler.";
     METHOD_ERRORS = Counter "method_errors_total" Count MethodBy("reason"), "Failed requests. The reason is application, or a `CallError::kind`.";
     GRPC_ERRORS = Counter "grpc_errors_total" Count MethodBy("code"), "Failed gRPC requests by status code, such as INTERNAL. A server counts only what its service returns.";

@@ -25,11 +25,12 @@ use crate::stop::Stop;
 use crate::target::Target;
 use crate::visitor::{self, CarrierArgs};
 use json::Json;
+pub(crate) use json::escape as escape_json;
 use payload::Payload;
 
 /// The exit codes beyond those of every command.
 const APPLICATION_ERROR: u8 = 3;
-const NOT_HANDLED: u8 = 4;
+pub(crate) const NOT_HANDLED: u8 = 4;
 
 /// How long saying goodbye may take.
 const LEAVE: Duration = Duration::from_secs(1);
@@ -150,7 +151,7 @@ pub(crate) fn list(List { visit, json }: List) -> Result<(), Failure> {
         let mut out = io::stdout().lock();
         if json {
             let text = serde_json::to_string(&served).map_err(Failure::wrong)?;
-            return Ok(writeln!(out, "{}", json::escape(&text))?);
+            return Ok(writeln!(out, "{}", escape_json(&text))?);
         }
         for Served { kind, name } in &served {
             let name = match name.as_deref() {
@@ -301,7 +302,7 @@ impl Visit {
     }
 
     /// No error quotes a value, which may be a token.
-    fn context(&self) -> Result<CallContext, Failure> {
+    pub(crate) fn context(&self) -> Result<CallContext, Failure> {
         self.context.iter().try_fold(CallContext::new(), |context, pair| {
             let (name, value) =
                 pair.split_once('=').ok_or(Failure::usage("--context needs NAME=VALUE"))?;

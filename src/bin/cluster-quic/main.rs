@@ -1,5 +1,5 @@
 //! The command-line tool for people who run clusters over this library (feature `cli`). It makes certificates,
-//! pings and calls nodes, sends load, and runs a node.
+//! pings and calls nodes, operates a cluster, sends load, and runs a node.
 //!
 //! This file reads the command line, runs the command, and turns its result into an exit code. Commands write to
 //! standard output with `writeln!`, because `println!` panics if the output is closed.
@@ -12,6 +12,7 @@ mod figures;
 mod identity;
 mod load;
 mod node;
+mod operate;
 mod ping;
 mod probes;
 mod proxy;
@@ -66,6 +67,14 @@ enum Command {
     Tell(call::Request),
     /// Subscribe to a feed, and print its items
     Subscribe(call::Subscribe),
+    /// List the members of a node's atomr cluster
+    Members(operate::Operation),
+    /// Exit with 0 if a node is a member that is up, for a readiness probe
+    Ready(operate::Operation),
+    /// Remove a member from its cluster, through another member
+    Down(operate::Down),
+    /// Make a waiting node found a cluster; only if no earlier member still runs
+    Found(operate::Operation),
     /// Forward plain gRPC from a local port to a node, for tools such as grpcurl
     Proxy(proxy::Proxy),
     /// Run a cluster node and watch it: members, peers, lanes, gossip latency
@@ -118,6 +127,10 @@ fn main() -> ExitCode {
         Command::Call(request) => call::call(request),
         Command::Tell(request) => call::tell(request),
         Command::Subscribe(args) => call::subscribe(args),
+        Command::Members(args) => operate::members(args),
+        Command::Ready(args) => operate::ready(args),
+        Command::Down(args) => operate::down(args),
+        Command::Found(args) => operate::found(args),
         Command::Proxy(args) => proxy::run(args),
         Command::Node(args) => node::run(args),
         Command::Load(args) => load::run(args),

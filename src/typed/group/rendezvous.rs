@@ -1,10 +1,10 @@
 //! Rendezvous hashing. It is a format that docs/wire.md specifies: a change would move the keys in a rolling upgrade.
 
-pub(super) use crate::util::hash::hash;
+pub(crate) use crate::util::hash::hash;
 use crate::util::hash::mix;
 
 /// The members with the greatest weights own a key. Both are given as their hashes.
-pub(super) fn weight(key: u64, member: u64) -> u64 {
+pub(crate) fn weight(key: u64, member: u64) -> u64 {
     mix(key ^ member)
 }
 

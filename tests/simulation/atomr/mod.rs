@@ -7,17 +7,21 @@
 //! * `world` starts nodes, and checks what must hold at every moment. `log` has what each node has published.
 //! * `cluster`, `founding`, `supervised`, `admission` and `daemons` have single scenarios of membership, and
 //!   `actors`, `asks`, `lifecycle`, `mailboxes` and `watches` those of actors.
-//! * `schedules` draws random scenarios, in which actors run a `workload`.
+//! * `entities` and `moves` have those of entities, whose `accounts` keep a ledger.
+//! * `schedules` draws random scenarios, in which actors run a `workload` beside the accounts.
 
+mod accounts;
 mod actors;
 mod admission;
 mod asks;
 mod cluster;
 mod daemons;
+mod entities;
 mod founding;
 mod lifecycle;
 mod log;
 mod mailboxes;
+mod moves;
 mod schedules;
 mod supervised;
 mod watches;

@@ -1,5 +1,5 @@
 //! Random schedules of joins, leaves, crashes, crash loops, rollouts, wrong clocks, pauses, suspends, partitions and partial DNS
-//! answers, beside a backlog of tells and a [workload](super::workload) of actors.
+//! answers, beside a backlog of tells a [workload](super::workload) of actors, and [entities](super::accounts).
 //!
 //! [`World`] checks removals, events and that no two processes are the oldest.
 //! A supervisor restarts each process that is removed. Half of the schedules spare a
@@ -15,9 +15,8 @@ use cluster_quic::simulation::Link;
 use kit::{Random, seeds};
 use tokio::time::Instant;
 
-use super::secs;
-use super::workload;
 use super::world::{CLUSTER, Recipe, World, address};
+use super::{accounts, secs, workload};
 
 const SEED_HOSTS: [usize; 3] = [0, 1, 2];
 const STEP: Duration = Duration::from_millis(100);
@@ -187,6 +186,7 @@ impl Run {
         let process = self.world.start_now(host, self.recipe).await;
         if matches!(self.recipe, Recipe::Cluster(_)) {
             workload::start(&mut self.world, process, self.hosts);
+            accounts::start(&mut self.world, process, secs(1));
         }
         if host == self.backlog.0 {
             let (node, to) = (self.world[process].node.clone(), address(self.backlog.1));
@@ -267,6 +267,9 @@ impl Run {
     fn check_oldest(&mut self) {
         let (world, now) = (&mut self.world, Instant::now());
         let members = world.members();
+        if members.is_empty() {
+            accounts::on_cluster_ended();
+        }
         let inside = members.iter().filter(|it| SEED_HOSTS.contains(&world[**it].host)).count();
         let may_be_cut_off = self.broken > 0 || now < self.unsettled_until;
         world.is_beyond_limit |= inside < 2 && !members.is_empty() && may_be_cut_off;
@@ -326,6 +329,7 @@ impl Run {
 async fn run(seed: u64, recipe: Recipe) {
     let schedule = Schedule::new(seed);
     workload::reset();
+    accounts::reset();
     let mut world = World::on(seed, schedule.link.clone(), &SEED_HOSTS);
     world.checks_daemons = true;
     world.register(schedule.hosts.max(SEED_HOSTS.len()));
@@ -363,6 +367,7 @@ async fn run(seed: u64, recipe: Recipe) {
         run.apply(action).await;
     }
     workload::stop_sending();
+    accounts::stop_sending();
     run.run_until(Instant::now() + founding + secs(60), schedule.spared).await;
     let (world, running) = (&run.world, run.world.running());
     assert!(world.agree(&running), "the members disagree\n{}", world.describe());
@@ -370,6 +375,8 @@ async fn run(seed: u64, recipe: Recipe) {
     assert_eq!(oldest.len(), 1, "{}", world.describe());
     assert!(world[oldest.first().unwrap().unwrap()].cluster().is_oldest());
     workload::check(&mut run.world, schedule.spared).await;
+    accounts::check(&run.world);
+    accounts::check_all_are_served(&run.world).await;
 }
 
 #[test]

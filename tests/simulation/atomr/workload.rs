@@ -118,6 +118,7 @@ pub(super) fn start(world: &mut World, process: usize, hosts: usize) {
     actors.expose_actor(steady.clone());
     ledger(|ledger| ledger.steady.push(steady));
     let hook = own.node.on_dead_letter(|letter| {
+        super::accounts::on_dead_letter(&letter);
         if letter.tell.manifest == std::any::type_name::<Message>() {
             /// The handles in a whole `Message` need a node.
             #[derive(Deserialize)]

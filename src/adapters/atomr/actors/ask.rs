@@ -141,9 +141,15 @@ impl<'de, R> Deserialize<'de> for ReplyTo<R> {
     }
 }
 
-/// The future of [`ActorHandle::ask`]. Dropping it abandons the reply, but does not take the message back.
+/// The future of [`ActorHandle::ask`] and [`EntityRef::ask`](super::EntityRef::ask). Dropping it abandons the reply, but does not take the message back.
 #[must_use = "the message is sent, but nobody gets the reply"]
 pub struct Ask<R>(BoxFuture<'static, Result<R, CallError>>);
+
+impl<R> Ask<R> {
+    pub(super) fn new(reply: impl Future<Output = Result<R, CallError>> + Send + 'static) -> Self {
+        Self(Box::pin(reply))
+    }
+}
 
 impl<R> Future for Ask<R> {
     type Output = Result<R, CallError>;
@@ -160,20 +166,34 @@ impl<R> fmt::Debug for Ask<R> {
 }
 
 /// An ask's entry among the [`Asks`], which it removes when it is dropped.
-struct Pending {
+pub(super) struct Pending {
     actors: Arc<Inner>,
-    number: u64,
+    pub(super) number: u64,
     reply: oneshot::Receiver<Reply>,
 }
 
 impl Pending {
-    fn new(actors: &Arc<Inner>) -> Self {
+    pub(super) fn new(actors: &Arc<Inner>) -> Self {
         // Unique in the process, because a node may have several `RemoteActors` one after the other.
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let (sender, reply) = oneshot::channel();
         actors.asks.0.lock().insert(number, sender);
         Self { actors: Arc::clone(actors), number, reply }
+    }
+
+    pub(super) fn reply_to<R>(&self) -> ReplyTo<R> {
+        let node = &self.actors.node;
+        let id =
+            AskId { node: node.address.clone(), process: node.incarnation, number: self.number };
+        ReplyTo::new(id, Arc::clone(&self.actors))
+    }
+
+    pub(super) async fn reply<R: DeserializeOwned>(&mut self) -> Result<R, CallError> {
+        let Ok(reply) = (&mut self.reply).await else { return std::future::pending().await };
+        self.actors
+            .decode(Sender::SameType, &reply.map_err(CallError::Failed)?)
+            .map_err(CallError::Decode)
     }
 }
 
@@ -213,10 +233,7 @@ impl<M: Serialize + Send + 'static> ActorHandle<M> {
     {
         let deadline = after(timeout);
         let mut pending = Pending::new(&self.actors);
-        let node = &self.actors.node;
-        let id =
-            AskId { node: node.address.clone(), process: node.incarnation, number: pending.number };
-        let message = message(ReplyTo::new(id, Arc::clone(&self.actors)));
+        let message = message(pending.reply_to());
         let actor = Arc::clone(&self.actor);
         let trace = Arc::<Trace>::default();
         let as_ask = |payload| RemoteTellRef {
@@ -232,8 +249,6 @@ impl<M: Serialize + Send + 'static> ActorHandle<M> {
         let removed_before = peer.as_ref().and_then(|peer| peer.0.status().removed);
         Ask(Box::pin(async move {
             sent?;
-            // All of it, so that its entry lives as long as this future.
-            let pending = &mut pending;
             let failure = async {
                 let Some(peer) = &peer else { return std::future::pending().await };
                 tokio::select! {
@@ -244,10 +259,7 @@ impl<M: Serialize + Send + 'static> ActorHandle<M> {
             };
             let mut error = tokio::select! {
                 biased;
-                Ok(reply) = &mut pending.reply => {
-                    let reply = reply.map_err(CallError::Failed)?;
-                    return pending.actors.decode(Sender::SameType, &reply).map_err(CallError::Decode);
-                }
+                reply = pending.reply() => return reply,
                 error = failure => error,
                 _ = actor.node.closing() => {
                     return Err(CallError::ConnectionLost(AssociationError::ShuttingDown));

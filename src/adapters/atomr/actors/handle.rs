@@ -33,8 +33,7 @@ impl Inner {
         sender: Sender,
         payload: &[u8],
     ) -> Result<M, String> {
-        let this = self.this.upgrade().expect("`self` is alive");
-        RECEIVER.sync_scope(this, || raw::decode_from(sender, payload))
+        RECEIVER.sync_scope(self.arc(), || raw::decode_from(sender, payload))
     }
 }
 
@@ -45,8 +44,7 @@ pub(super) fn is_decoding() -> bool {
 
 /// The node for which a handle is being decoded.
 pub(super) fn receiver<E: Error>() -> Result<Arc<Inner>, E> {
-    let outside =
-        "an `ActorHandle` or `ReplyTo` can only be in a message to an actor, or in its reply";
+    let outside = "an `ActorHandle`, `EntityRef` or `ReplyTo` can only be in a message to an actor, or in its reply";
     RECEIVER.try_with(Arc::clone).map_err(|_| E::custom(outside))
 }
 

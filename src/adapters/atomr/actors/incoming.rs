@@ -6,6 +6,7 @@ use std::sync::Arc;
 use atomr_core::actor::{ActorRef, Context, UntypedActorRef};
 use serde::de::DeserializeOwned;
 
+use super::entities::Tag;
 use super::exposure::Exposed;
 use super::mailbox::RealSender;
 use super::sweeper::Sentry;
@@ -71,7 +72,7 @@ impl<M: DeserializeOwned + Send + 'static> Target for ActorRef<M> {
 }
 
 /// `None` if the names of two types differ in more than their modules.
-fn compare_types(own: &str, manifest: &str) -> Option<cbor::Sender> {
+pub(super) fn compare_types(own: &str, manifest: &str) -> Option<cbor::Sender> {
     fn without_modules(name: &str) -> impl Iterator<Item = &str> {
         let paths = name.split_inclusive(['<', '>', '(', ')', '[', ']', ',', ';', '&', ' ']);
         paths.map(|path| path.rsplit_once("::").map_or(path, |(_, last)| last))
@@ -146,6 +147,9 @@ impl Inner {
         tell: RemoteTellRef<'_>,
         others: Option<&dyn RemoteMessageSink>,
     ) -> Result<(), Undelivered> {
+        if let (Some(arrival), Some(tag)) = (arrival, Tag::of(&tell)) {
+            return self.receive_for_entity(arrival, &tell, tag);
+        }
         let from = arrival.map_or(&self.own, |arrival| arrival.peer.public_address());
         let path = tell.target_path;
         match tell.sender_path {

@@ -22,6 +22,7 @@ use super::exposure::Exposed;
 use super::remote::RemoteActor;
 use crate::error::CallError;
 use crate::messaging::sink::Arrival;
+use crate::node_state::NodeState;
 use crate::node_state::actor_tasks::ActorTask;
 use crate::node_state::memory::{Charge, Holder, SMALL_MESSAGE};
 use crate::peer::deadlock::GRACE;
@@ -36,6 +37,20 @@ use crate::wire::frame::{RemoteTell, RemoteTellRef, Tell};
 
 /// The window of a sender on the actor's own node is `lane_budget` divided by this.
 const LOCAL_WINDOW_DIVISOR: usize = 4;
+
+/// How many bytes of messages to one actor may wait on their sender's own node.
+pub(super) fn local_window(node: &NodeState) -> usize {
+    MIN_WINDOW_BYTES.max(node.config.lane_budget / LOCAL_WINDOW_DIVISOR)
+}
+
+/// Whether a message of `bytes` may enter a mailbox that has a `backlog` of so many bytes. An actor that keeps up has not caused a
+/// shortage, and the others may be waiting for it.
+pub(super) fn has_memory(bytes: usize, holder: &Holder, backlog: impl FnOnce() -> usize) -> bool {
+    if holder.held() == 0 || holder.has_room(bytes as u64) {
+        return true;
+    }
+    backlog() < MIN_WINDOW_BYTES && (bytes <= SMALL_MESSAGE || !holder.account().is_nearly_full())
+}
 
 #[derive(Default)]
 pub(super) struct Mailbox {
@@ -163,13 +178,8 @@ impl Exposed {
         }))
     }
 
-    /// An actor that keeps up has not caused the shortage, and the others may be waiting for it.
     fn has_memory(&self, bytes: usize, holder: &Holder) -> bool {
-        if holder.held() == 0 || holder.has_room(bytes as u64) {
-            return true;
-        }
-        let keeps_up = self.mailbox.state.lock().bytes < MIN_WINDOW_BYTES;
-        keeps_up && (bytes <= SMALL_MESSAGE || !holder.account().is_nearly_full())
+        has_memory(bytes, holder, || self.mailbox.state.lock().bytes)
     }
 
     /// Waits until a sender on this node may add a message. Cancel-safe.
@@ -177,7 +187,7 @@ impl Exposed {
     /// An actor goes on once the mailbox has stalled, because that may be its own, or that of an actor which waits for it. While
     /// memory is short, it goes on only with one message for each further stall.
     pub(super) async fn wait_for_window(&self) {
-        let window = MIN_WINDOW_BYTES.max(self.node.config.lane_budget / LOCAL_WINDOW_DIVISOR);
+        let window = local_window(&self.node);
         let may_be_actor = || task::try_id().is_some_and(|id| self.node.actor_tasks.may_have(id));
         loop {
             let settled = self.mailbox.settled.notified();

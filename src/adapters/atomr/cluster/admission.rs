@@ -13,7 +13,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout};
 
-use super::protocol::Message;
+use super::envelope::Content;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
 use crate::peer::pipeline::table::{Entry, Registration};
@@ -73,7 +73,7 @@ struct Trial {
     incarnation: Option<Incarnation>,
     finding: Finding,
     /// The one that has begun the trial.
-    message: Message,
+    message: Content,
 }
 
 impl Admission {
@@ -105,8 +105,8 @@ impl Admission {
         &mut self,
         node: &ClusterTransport,
         from: &Address,
-        message: Message,
-    ) -> Option<Message> {
+        message: Content,
+    ) -> Option<Content> {
         if !self.has_check(node) {
             return Some(message);
         }
@@ -144,7 +144,7 @@ impl Admission {
     }
 
     /// Waits for a message whose sender has passed its trial. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Option<(Address, Message)> {
+    pub(super) async fn next(&mut self) -> Option<(Address, Content)> {
         loop {
             let Trial { peer, incarnation, finding, message } = self.trials.next().await?;
             self.can_tell |= matches!(finding, Finding::Allowed | Finding::Refused);

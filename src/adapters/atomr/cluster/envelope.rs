@@ -1,4 +1,4 @@
-//! Carries a [`Message`] in atomr's gossip: as a `Status` whose vector clock has one key, which holds the encoded message.
+//! Carries a membership's [`Content`] in atomr's gossip: as a `Status` whose vector clock has one key, which holds the encoded message.
 //!
 //! A daemon responds to a `Status` with its members, and so does an older release. That shows that the peer is one of those.
 
@@ -6,7 +6,9 @@ use atomr_cluster::{GossipPdu, VectorClock};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use bytes::BytesMut;
+use serde::{Deserialize, Serialize};
 
+use super::operator::{Report, Request};
 use super::protocol::Message;
 use crate::wire::address::Address;
 use crate::wire::codec;
@@ -14,9 +16,16 @@ use crate::wire::frame::FrameError;
 
 const PREFIX: &str = "cluster-quic/2:";
 
-pub(super) fn wrap(from: &Address, message: &Message) -> Result<GossipPdu, FrameError> {
+#[derive(Serialize, Deserialize)]
+pub(super) enum Content {
+    Protocol(Message),
+    Request(Request),
+    Report(Report),
+}
+
+pub(super) fn wrap(from: &Address, content: &Content) -> Result<GossipPdu, FrameError> {
     let mut bytes = BytesMut::new();
-    codec::encode(message, &mut bytes)?;
+    codec::encode(content, &mut bytes)?;
     let mut key = PREFIX.to_owned();
     BASE64.encode_string(bytes, &mut key);
     let version = VectorClock { versions: [(key, 1)].into() };
@@ -24,7 +33,7 @@ pub(super) fn wrap(from: &Address, message: &Message) -> Result<GossipPdu, Frame
 }
 
 /// `None` for other gossip.
-pub(super) fn unwrap(pdu: &GossipPdu) -> Option<Result<Message, FrameError>> {
+pub(super) fn unwrap(pdu: &GossipPdu) -> Option<Result<Content, FrameError>> {
     let GossipPdu::Status { version, .. } = pdu else { return None };
     let text = version.versions.keys().find_map(|key| key.strip_prefix(PREFIX))?;
     let bytes = BASE64.decode(text).map_err(|error| FrameError::Decode(error.to_string()));

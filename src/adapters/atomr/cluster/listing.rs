@@ -29,7 +29,7 @@ pub(super) struct Listing {
 pub(super) struct Listed {
     pub(super) member: Member,
     pub(super) record: Record,
-    is_reachable: bool,
+    pub(super) is_reachable: bool,
 }
 
 /// What has happened between two listings.
@@ -126,6 +126,10 @@ impl Listing {
 
     pub(super) fn is_up(&self, address: &Address) -> bool {
         self.members.get(address).is_some_and(|it| it.member.status == MemberStatus::Up)
+    }
+
+    pub(super) fn up(&self) -> Vec<Address> {
+        self.members.keys().filter(|address| self.is_up(address)).cloned().collect()
     }
 
     pub(super) fn oldest(&self) -> Option<&Member> {

@@ -5,7 +5,7 @@
 //! * `founding` finds a cluster, or makes its view 0.
 //! * `heartbeats` renews this member's lease, and measures the silence of the others.
 //! * `planning` says what the next view should be, `quorum` who may choose it, and `consensus` runs Paxos to choose it.
-//! * `leaving` ends a membership.
+//! * `hosting` says which members host entities, and `leaving` ends a membership.
 //!
 //! # Why only one process is the oldest
 //!
@@ -25,11 +25,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::adapters::atomr::cluster::Removal;
+use crate::adapters::atomr::placement::Handover;
+pub(super) use crate::adapters::atomr::placement::ProcessId;
 use crate::wire::address::Address;
 
 mod consensus;
 mod founding;
 mod heartbeats;
+mod hosting;
 mod lease;
 mod leaving;
 mod message;
@@ -44,11 +47,12 @@ use founding::Search;
 pub(super) use founding::{Census, Obstacle};
 use heartbeats::Contact;
 pub(super) use heartbeats::Phase;
+use hosting::Offer;
 pub(super) use lease::{Lease, RANGE as LEASE_RANGE};
 pub(super) use message::Message;
 use message::{Body, Position};
 pub(super) use quorum::{KeepMajorityOrOldest, Voters};
-pub(super) use view::{ProcessId, Record, Seat, View};
+pub(super) use view::{Record, Seat, View};
 
 /// A time on this process's own clock.
 pub(super) type Time = Duration;
@@ -88,6 +92,11 @@ pub(super) struct Membership {
     pub(super) has_news: bool,
     /// Each message with its receivers.
     pub(super) outbox: Vec<(Vec<Address>, Message)>,
+    /// Each that has arrived, with its sender and whether that wants a response.
+    pub(super) handovers: Vec<(ProcessId, Handover, bool)>,
+    /// Keeps a member that is leaving in its view, until its entities have moved.
+    pub(super) is_handing_over: bool,
+    offer: Offer,
     voters: Voters,
     /// One for each member of the view, this one included.
     contacts: BTreeMap<ProcessId, Contact>,
@@ -111,6 +120,9 @@ impl Membership {
             lease_end: None,
             has_news: false,
             outbox: Vec::new(),
+            handovers: Vec::new(),
+            is_handing_over: false,
+            offer: Offer::default(),
             voters,
             contacts: BTreeMap::new(),
             candidates: BTreeMap::new(),
@@ -167,6 +179,9 @@ impl Membership {
             Body::Farewell(farewell) => self.on_farewell(now, sender, *farewell),
             Body::Paxos(step) if self.is_seated() && self.shares_view(sender) => {
                 self.on_paxos(now, sender, step);
+            }
+            Body::Handover { handover, is_request } => {
+                self.on_handover(sender, handover, is_request)
             }
             Body::Ack(_) | Body::Fetch | Body::Paxos(_) => {}
         }
@@ -260,6 +275,7 @@ impl Membership {
         if self.is_lease_stale(now) {
             self.ping_all(now);
         }
+        self.hurry(now);
     }
 
     /// The addresses of those other members whose ids are `chosen`.

@@ -8,19 +8,23 @@ use std::sync::atomic::AtomicBool;
 
 use atomr_cluster::{ClusterEvent, ClusterEventBus, GossipPdu};
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 use super::admission::Admission;
 use super::census::CensusTaker;
 use super::clock::Clock;
+use super::envelope::Content;
+use super::hosting::{Hosting, Step};
 use super::listing::Listing;
+use super::operator::{self, Request};
 use super::progress::ProgressCheck;
-use super::protocol::{Census, Membership, Message, Obstacle, ProcessId, Record, Stage, Time};
+use super::protocol::{Census, Membership, Obstacle, ProcessId, Record, Stage, Time};
 use super::{Removal, envelope};
 use crate::adapters::atomr::{RemoteActors, notices, send_pdu};
 use crate::error::AssociationError;
 use crate::messaging::sink::Gossip;
 use crate::telemetry::event::Event;
-use crate::telemetry::stats::PeerState;
+use crate::telemetry::stats::{ClusterStats, PeerState};
 use crate::transport::ClusterTransport;
 use crate::transport::seeds::Seeds;
 use crate::util::standby::time::Interval;
@@ -45,8 +49,17 @@ pub(super) struct Tenure {
     pub(super) clock: Clock,
     /// Until when this node is certainly the oldest member. It passes even if the driver does not run, as in a paused process.
     pub(super) oldest_until: Mutex<Option<Time>>,
+    /// Until when it may start the handlers of entities.
+    pub(super) hosts_until: Mutex<Option<Time>>,
     /// Whether the application has called `leave`, of which the driver may not know yet.
     pub(super) is_leaving: AtomicBool,
+}
+
+impl Tenure {
+    pub(super) fn holds(&self, until: &Mutex<Option<Time>>) -> bool {
+        let until = *until.lock();
+        until.is_some_and(|until| self.clock.now() < until)
+    }
 }
 
 pub(super) struct Driver {
@@ -59,6 +72,7 @@ pub(super) struct Driver {
     pub(super) updates: mpsc::UnboundedSender<Update>,
     pub(super) tenure: Arc<Tenure>,
     pub(super) progress: ProgressCheck,
+    pub(super) hosting: Hosting,
 }
 
 impl Driver {
@@ -72,17 +86,28 @@ impl Driver {
         let mut events = self.transport.events();
         let shutting_down = self.transport.node().shutting_down();
         let last_gossip = self.transport.node().last_gossip.subscribe();
+        // A shutdown waits for this while entities and their messages can still move.
+        let handover = self.transport.node().local_messages.subscribe();
         async move {
-            let (_last_gossip, mut shutting_down) = (last_gossip, pin!(shutting_down));
+            let (_delays, mut shutting_down) = ((last_gossip, handover), pin!(shutting_down));
+            let mut is_shutting_down = false;
             let mut census = CensusTaker::default();
             let mut ticks = Interval::new(self.membership.own.lease.heartbeat_interval());
             while !self.membership.has_ended() {
-                let Self { membership, admission, transport, tenure, progress, .. } = &mut self;
+                let Self { membership, admission, transport, tenure, progress, hosting, .. } =
+                    &mut self;
                 let now = || tenure.clock.now();
                 // The tick comes before the gossip, so that a process that resumes checks its lease first.
                 tokio::select! {
                     biased;
-                    () = &mut shutting_down => membership.end(now(), Removal::ShutDown),
+                    _ = transport.node().closing() => membership.end(now(), Removal::ShutDown),
+                    () = &mut shutting_down, if !is_shutting_down => {
+                        is_shutting_down = true;
+                        hosting.hand_over(membership);
+                        if membership.is_handing_over {
+                            membership.leave(now());
+                        }
+                    }
                     _ = ticks.tick() => {
                         let census = match membership.stage {
                             Stage::Outside => census.take(now(), &seeds, transport),
@@ -94,10 +119,12 @@ impl Driver {
                         }
                         membership.tick(now(), &census);
                         membership.has_news = true;
+                        hosting.on_tick(membership);
                     }
                     command = commands.recv() => match command {
                         Some(Command::Leave) => {
                             let is_first = membership.stage == Stage::Member;
+                            hosting.hand_over(membership);
                             membership.leave(now());
                             if is_first {
                                 ticks.reset();
@@ -110,11 +137,22 @@ impl Driver {
                         // The last handle was dropped, and the node may end with it.
                         None => membership.end(now(), Removal::Left),
                     },
+                    step = hosting.next() => match step {
+                        Step::News => hosting.on_news(now(), membership),
+                        Step::HandedOver => {
+                            hosting.on_news(now(), membership);
+                            membership.is_handing_over = false;
+                        }
+                    },
                     Some(event) = events.recv() => self.on_event(event),
                     Some(seed) = seeds.absent(|seed| membership.lists(seed)) => membership.greet(now(), &seed),
                     Some((from, message)) = admission.next() => self.on_message(&from, message),
                     Some(Gossip { from, message }) = gossip.recv() => self.on_gossip(&from, &message),
                 }
+                if is_shutting_down && !self.membership.is_handing_over {
+                    self.membership.end(self.tenure.clock.now(), Removal::ShutDown);
+                }
+                self.hosting.follow(&mut self.membership, &self.tenure);
                 if std::mem::take(&mut self.membership.has_news) {
                     self.publish();
                 }
@@ -126,6 +164,7 @@ impl Driver {
     fn on_gossip(&mut self, from: &Address, pdu: &GossipPdu) {
         let now = self.tenure.clock.now();
         match envelope::unwrap(pdu) {
+            Some(Ok(content @ Content::Request(Request::Status))) => self.on_message(from, content),
             Some(Ok(message)) => {
                 if let Some(message) = self.admission.admit(&self.transport, from, message) {
                     self.on_message(from, message);
@@ -143,10 +182,25 @@ impl Driver {
         }
     }
 
-    fn on_message(&mut self, from: &Address, message: Message) {
-        let link = self.transport.registry().get(from).and_then(|peer| peer.status().link.clone());
-        let ip = link.and_then(|link| link.info().remote).map(|remote| remote.ip());
-        self.membership.receive(self.tenure.clock.now(), from, ip, message);
+    fn on_message(&mut self, from: &Address, content: Content) {
+        let now = self.tenure.clock.now();
+        match content {
+            Content::Protocol(message) => {
+                let link =
+                    self.transport.registry().get(from).and_then(|peer| peer.status().link.clone());
+                let ip = link.and_then(|link| link.info().remote).map(|remote| remote.ip());
+                self.membership.receive(now, from, ip, message);
+            }
+            Content::Request(request) => {
+                let report = operator::respond(now, request, &mut self.membership, &self.listing);
+                if report.is_done && matches!(report.request, Request::Down(_) | Request::Found) {
+                    tracing::info!(peer = %from, request = ?report.request, "following an operator's request");
+                }
+                let pdu = envelope::wrap(self.transport.address(), &Content::Report(report));
+                pdu.iter().for_each(|pdu| send_pdu(&self.transport, from, pdu));
+            }
+            Content::Report(_) => {}
+        }
     }
 
     fn on_event(&mut self, event: Event) {
@@ -175,6 +229,7 @@ impl Driver {
         *self.tenure.oldest_until.lock() = self.membership.oldest_until();
         let before = self.listing.clone();
         let changes = self.listing.update(self.tenure.clock.now(), &self.membership);
+        *self.transport.node().cluster_stats.lock() = Some(self.stats());
         if self.listing == before {
             return;
         }
@@ -196,6 +251,21 @@ impl Driver {
         }
     }
 
+    fn stats(&self) -> ClusterStats {
+        let Self { membership, listing, .. } = self;
+        let members = || listing.members.values().filter(|_| listing.removal.is_none());
+        let with_status =
+            |word| (word, members().filter(|it| operator::word(it.member.status) == word).count());
+        let lease_end = membership.lease_end.filter(|_| membership.is_seated()).unwrap_or_default();
+        ClusterStats {
+            members: ["up", "leaving", "down"].map(with_status),
+            unreachable: members().filter(|listed| !listed.is_reachable).count(),
+            view: membership.view.as_ref().map_or(0, |view| view.number),
+            lease_end: Instant::now() + lease_end.saturating_sub(self.tenure.clock.now()),
+            entities: self.actors.region().stats(),
+        }
+    }
+
     fn show_members_to_actors(&self) {
         let Listing { members, has_joined, removal, .. } = &self.listing;
         match removal {
@@ -208,7 +278,7 @@ impl Driver {
     fn send(&mut self, seeds: &Seeds) {
         let has_check = self.admission.has_check(&self.transport);
         for (receivers, message) in std::mem::take(&mut self.membership.outbox) {
-            let pdu = match envelope::wrap(self.transport.address(), &message) {
+            let pdu = match envelope::wrap(self.transport.address(), &Content::Protocol(message)) {
                 Ok(pdu) => pdu,
                 Err(error) => return tracing::error!(%error, "cannot encode a membership message"),
             };

@@ -21,7 +21,7 @@ fn quote(text: &str) -> String {
 }
 
 /// Escapes the characters that JSON permits, but a terminal may obey. `json` must be on one line.
-pub(super) fn escape(json: &str) -> String {
+pub(crate) fn escape(json: &str) -> String {
     let mut escaped = String::new();
     for c in json.chars() {
         let _ = match needs_escape(c) {

@@ -9,8 +9,8 @@ use super::heartbeats::End;
 use super::message::{Body, Paxos, Silences};
 use super::planning::is_change;
 use super::quorum::{Premises, Reports};
-use super::view::{ProcessId, View};
-use super::{Membership, Sender, Time};
+use super::view::View;
+use super::{Membership, ProcessId, Sender, Time};
 
 /// After so many heartbeat intervals a proposer starts a new round, because its promises are outdated. A round takes at most five.
 const ROUND_HEARTBEATS: u32 = 6;

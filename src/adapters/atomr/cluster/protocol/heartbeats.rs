@@ -5,11 +5,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::consensus::Acceptor;
+use super::hosting::Offer;
 use super::lease::Lease;
 use super::message::{Ack, Body, Intent, Ping, Report, Silence, Silences, Standing};
 use super::quorum::Verdict;
-use super::view::{ProcessId, Seat, View};
-use super::{Membership, Sender, Stage, Time};
+use super::view::{Seat, View};
+use super::{Membership, ProcessId, Sender, Stage, Time};
 use crate::adapters::atomr::cluster::Removal;
 use crate::wire::address::Address;
 
@@ -55,6 +56,7 @@ pub(super) struct Contact {
     pub(super) end: Option<End>,
     /// From when it may be removed, whatever its lease.
     pub(super) removal: Option<Time>,
+    pub(super) offer: Offer,
 }
 
 impl Contact {
@@ -76,6 +78,7 @@ impl Contact {
             condemned: None,
             end: None,
             removal: None,
+            offer: Offer::default(),
         }
     }
 
@@ -140,11 +143,11 @@ impl Membership {
             Stage::Ended { .. } => return,
         };
         let condemned = Vec::from_iter(self.ids(|contact| contact.condemned.is_some()));
-        self.send(to, Body::Ping(Ping { sent: now, intent, condemned }));
+        self.send(to, Body::Ping(Ping { sent: now, intent, condemned, offer: self.open_offer() }));
     }
 
     pub(super) fn on_ping(&mut self, now: Time, sender: Sender<'_>, ping: Ping) {
-        let Ping { sent, intent, condemned } = ping;
+        let Ping { sent, intent, condemned, offer } = ping;
         if self.is_seated() && self.has_seat(sender) {
             self.on_ping_of_member(now, sender.id, &intent);
             condemned.into_iter().for_each(|member| self.condemn(now, member));
@@ -163,6 +166,11 @@ impl Membership {
             }),
         };
         self.send(vec![sender.address.clone()], Body::Ack(Ack { to: sender.id, sent, standing }));
+        if let Some(offer) = offer
+            && self.has_seat(sender)
+        {
+            self.on_offer(now, sender.id, &offer);
+        }
     }
 
     fn on_ping_of_member(&mut self, now: Time, member: ProcessId, intent: &Intent) {

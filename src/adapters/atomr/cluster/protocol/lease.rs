@@ -5,7 +5,8 @@
 //! | time | the member | the others |
 //! |---|---|---|
 //! | 3 to 5 s | | take its vote away |
-//! | 5 s | | report it unreachable |
+//! | 5 s | starts no handler of an entity any more | report it unreachable |
+//! | 6 to 7 s | | take its entities over |
 //! | 20 s | its lease expires, and it downs itself within a heartbeat | |
 //! | 23 to 26 s | | remove it |
 
@@ -49,6 +50,16 @@ impl Lease {
     /// The silence after which the application hears of it.
     pub(super) fn unreachable_silence(self) -> Duration {
         5 * self.heartbeat_interval()
+    }
+
+    /// The first part of the lease, in which a member may run entities.
+    pub(super) fn for_entities(self) -> Duration {
+        self.0 / 4
+    }
+
+    /// The silence after which a member loses its entities. The margin is for clocks that run at different rates.
+    pub(super) fn fencing_silence(self) -> Duration {
+        self.for_entities() + self.heartbeat_interval() / 2
     }
 
     /// The silence after which a member is removed. It notices the end of its lease at its next heartbeat.

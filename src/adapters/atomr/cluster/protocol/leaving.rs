@@ -3,8 +3,7 @@
 use super::heartbeats::{End, Phase};
 use super::message::{Body, Farewell};
 use super::quorum::Verdict;
-use super::view::ProcessId;
-use super::{Membership, Sender, Stage, Time};
+use super::{Membership, ProcessId, Sender, Stage, Time};
 use crate::adapters::atomr::cluster::Removal;
 use crate::wire::address::{Address, Incarnation};
 
@@ -19,7 +18,9 @@ impl Membership {
             Stage::Member => {
                 self.enter(Stage::Leaving { until: now + self.own.lease.heartbeat_interval() });
                 self.note_leaving(self.own.id, None);
+                self.offer.is_leaving = !self.offer.kinds.is_empty();
                 self.ping_all(now);
+                self.hurry(now);
             }
             _ => {}
         }
@@ -27,6 +28,9 @@ impl Membership {
 
     pub(super) fn advance_leaving(&mut self, now: Time) {
         match self.stage {
+            Stage::Leaving { .. } if self.is_handing_over => {
+                self.stage = Stage::Leaving { until: now }
+            }
             Stage::Leaving { until } if now >= until => {
                 let wait = CONFIRM_WITHIN_HEARTBEATS * self.own.lease.heartbeat_interval();
                 self.enter(Stage::Left { until: until + wait });
@@ -181,14 +185,14 @@ impl Membership {
     /// `sender` has acknowledged a ping of the time `sent`. If a member had its address before that, the member has ended.
     ///
     /// A name can move to another host while its process still runs and votes. A quorum may drop that process all the same, unless it
-    /// is the oldest.
+    /// is the oldest or hosts entities.
     pub(super) fn note_restart(&mut self, now: Time, sender: Sender<'_>, sent: Time) {
         let oldest = self.seats().first().map(|seat| seat.record.id);
         let before = self.ids(|it| it.address == *sender.address && it.since <= sent);
         for member in before.into_iter().filter(|id| *id != sender.id) {
             if self.contacts[&member].ip == sender.ip {
                 self.note_end(now, member, End::Silent, false);
-            } else if Some(member) != oldest {
+            } else if Some(member) != oldest && !self.is_host(member) {
                 self.note_down(now, member);
             }
         }

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Time;
 use super::consensus::{Acceptor, Ballot};
-use super::view::{ProcessId, Record, View};
+use super::hosting::Offer;
+use super::view::{Record, View};
+use super::{ProcessId, Time};
+use crate::adapters::atomr::placement::Handover;
 use crate::wire::address::Address;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -33,6 +35,11 @@ pub(super) enum Body {
     View(View),
     Paxos(Paxos),
     Farewell(Box<Farewell>),
+    Handover {
+        handover: Handover,
+        /// Whether the sender waits for the receiver's.
+        is_request: bool,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -41,6 +48,8 @@ pub(super) struct Ping {
     pub(super) intent: Intent,
     /// The members that an operator has downed.
     pub(super) condemned: Vec<ProcessId>,
+    /// The sender's, while its seat has another.
+    pub(super) offer: Option<Offer>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]

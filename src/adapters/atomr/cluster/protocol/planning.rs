@@ -39,11 +39,10 @@ impl Membership {
                 false => self.wins(premises, |voter| suspects(voter) == Some(true)),
                 true => !self.wins(premises, |voter| voter == id || suspects(voter) == Some(false)),
             };
-            next.seats.push(Seat {
-                is_suspect,
-                silence: silence.unwrap_or_default(),
-                ..seat.clone()
-            });
+            let mut seat =
+                Seat { is_suspect, silence: silence.unwrap_or_default(), ..seat.clone() };
+            seat.update_hosting(next.number, self.offer_of(id));
+            next.seats.push(seat);
         }
         for (record, asked, number) in self.candidates.values() {
             // An older request may be from a process that has joined and was removed since.
@@ -54,12 +53,16 @@ impl Membership {
                 next.admit(record.clone());
             }
         }
+        next.epoch += u64::from(!next.has_same_owners(view));
         next
     }
 }
 
 /// Whether `next` differs from `view` in more than its number and its silences.
 pub(super) fn is_change(view: &View, next: &View) -> bool {
-    let votes = |seat: &Seat| (seat.record.id, seat.is_suspect);
-    !view.seats.iter().map(votes).eq(next.seats.iter().map(votes))
+    let differ = |(seat, next): (&Seat, &Seat)| {
+        (seat.record.id, seat.is_suspect, &seat.offer, seat.host_since)
+            != (next.record.id, next.is_suspect, &next.offer, next.host_since)
+    };
+    view.seats.len() != next.seats.len() || view.seats.iter().zip(&next.seats).any(differ)
 }

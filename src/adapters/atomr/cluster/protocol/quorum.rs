@@ -15,8 +15,8 @@ use atomr_cluster::{DowningDecision, DowningStrategy, Member, MemberStatus};
 
 use super::heartbeats::End;
 use super::message::Silences;
-use super::view::{ProcessId, View};
-use super::{Membership, Time};
+use super::view::View;
+use super::{Membership, ProcessId, Time};
 
 /// The majority stays. In a tie, the side with the oldest member does.
 pub(crate) struct KeepMajorityOrOldest;

@@ -5,13 +5,17 @@ use std::time::Duration;
 use atomr_cluster::{Member, MemberStatus};
 use serde::{Deserialize, Serialize};
 
+use super::ProcessId;
+use super::hosting::Offer;
 use super::lease::Lease;
 use super::message::Position;
 use crate::wire::address::{Address, Incarnation};
 
-/// A random number that tells a process from all others, whatever their clocks say.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(crate) struct ProcessId(pub(crate) u64);
+/// 2025, as a Unix time.
+const EPOCH_ORIGIN: Duration = Duration::from_secs(1_735_689_600);
+
+/// Keeps fencing numbers within an `i64`. An incarnation beyond it is no time.
+const MAX_FIRST_EPOCH: u64 = 3 << 29;
 
 /// What a process says about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -34,6 +38,9 @@ pub(crate) struct Seat {
     pub(super) is_suspect: bool,
     /// For how long it had certainly not renewed its lease when the view was chosen.
     pub(super) silence: Duration,
+    pub(super) offer: Offer,
+    /// The view since which it has hosted entities without a break.
+    pub(super) host_since: Option<u64>,
 }
 
 impl Seat {
@@ -47,13 +54,16 @@ impl Seat {
 pub(crate) struct View {
     /// The founder.
     pub(super) cluster: ProcessId,
-    pub(super) number: u64,
+    pub(crate) number: u64,
     /// The oldest first.
     pub(super) seats: Vec<Seat>,
     /// The greatest `up_number` so far.
     pub(super) joins: i32,
     /// The members of the previous view that have left, and were not downed.
     pub(crate) left: Vec<ProcessId>,
+    /// Counts the views in which the owners of entities have changed. It begins at the founders' latest start in seconds, so that fencing
+    /// numbers usually go on growing when a cluster is founded again.
+    pub(super) epoch: u64,
 }
 
 impl View {
@@ -62,16 +72,33 @@ impl View {
         founder: ProcessId,
         members: impl IntoIterator<Item = Record>,
     ) -> Self {
-        let mut view =
-            Self { cluster: founder, number: 0, seats: Vec::new(), joins: 0, left: Vec::new() };
+        let mut view = Self {
+            cluster: founder,
+            number: 0,
+            seats: Vec::new(),
+            joins: 0,
+            left: Vec::new(),
+            epoch: 0,
+        };
         members.into_iter().for_each(|record| view.admit(record));
+        let started =
+            view.seats.iter().map(|seat| Duration::from_micros(seat.record.incarnation.0)).max();
+        let since_origin = started.unwrap_or_default().saturating_sub(EPOCH_ORIGIN).as_secs();
+        view.epoch = if since_origin < MAX_FIRST_EPOCH { since_origin } else { 0 };
         view
     }
 
     pub(super) fn admit(&mut self, record: Record) {
         self.joins = self.joins.saturating_add(1);
         let up_number = self.joins;
-        self.seats.push(Seat { record, up_number, is_suspect: false, silence: Duration::ZERO });
+        self.seats.push(Seat {
+            record,
+            up_number,
+            is_suspect: false,
+            silence: Duration::ZERO,
+            offer: Offer::default(),
+            host_since: None,
+        });
     }
 
     pub(super) fn position(&self) -> Position {
@@ -93,5 +120,26 @@ impl View {
         self.seats.iter().filter(move |seat| {
             !seat.is_suspect || suspects.checked_sub(1).inspect(|left| suspects = *left).is_some()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_that_is_founded_later_has_later_epochs() {
+        let founded = |started: u64| {
+            let address = Address::new("sys", "a", 1).unwrap();
+            let (id, incarnation) = (ProcessId(1), Incarnation(started));
+            View::founded_by(
+                id,
+                [Record { id, address, incarnation, roles: Vec::new(), lease: Lease::DEFAULT }],
+            )
+            .epoch
+        };
+        let now_micros = 1_800_000_000_000_000;
+        assert_eq!(founded(now_micros + 60_000_000), founded(now_micros) + 60);
+        assert_eq!((founded(7), founded(u64::MAX)), (0, 0));
     }
 }

@@ -1,12 +1,13 @@
-//! No member with a lease is removed, and no two are the oldest, in any short sequence of partitions, restarts and shutdowns.
+//! No member with a lease is removed or loses its entities, and no two are the oldest, in any short sequence of partitions, restarts and shutdowns.
 
 use stateright::Property;
 
 use super::*;
 use crate::adapters::atomr::cluster::protocol::message::Paxos;
+use crate::adapters::atomr::placement::KindId;
 
-/// Heartbeats until a silent member has lost its vote, and until it is removed.
-const LENGTHS: [u8; 2] = [6, 26];
+/// Heartbeats until a silent member has lost its vote, until it has lost its entities, and until it is removed.
+const LENGTHS: [u8; 3] = [6, 8, 26];
 
 struct Faults {
     size: usize,
@@ -61,6 +62,14 @@ impl State {
                 self.violation = Some("a member with a lease is removed");
             }
         }
+        for host in processes.iter().filter(|it| it.is_host(it.own.id) && holds(it.hosts_until())) {
+            let views = processes.iter().filter_map(|it| it.view.as_deref());
+            let mut later = views.filter(|view| host.is_behind(Some(view.position())));
+            if later.any(|view| view.seat(host.own.id).is_none_or(|seat| seat.host_since.is_none()))
+            {
+                self.violation = Some("a host with a lease loses its entities");
+            }
+        }
     }
 }
 
@@ -69,7 +78,12 @@ impl Model for Faults {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        vec![State { hosts: Hosts::formed(self.size), faults: 0, restarts: 0, violation: None }]
+        let mut hosts = Hosts::formed(self.size);
+        for host in 0..self.size {
+            let packets = hosts.act(host, |process, now| process.offer(now, [KindId(1)].into()));
+            hosts.flood(packets, &mut |_| true);
+        }
+        vec![State { hosts, faults: 0, restarts: 0, violation: None }]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
@@ -117,6 +131,13 @@ impl Model for Faults {
             Property::always("safe", |_, it: &State| {
                 it.violation.is_none() && !it.hosts.has_forked
             }),
+            Property::sometimes(
+                "a member loses its entities, and keeps its seat",
+                |_, it: &State| {
+                    let mut seats = it.hosts.processes.iter().flat_map(|process| process.seats());
+                    seats.any(|seat| !seat.offer.kinds.is_empty() && seat.host_since.is_none())
+                },
+            ),
             Property::sometimes(
                 "a lease expires, and another member is the oldest",
                 |_, it: &State| {

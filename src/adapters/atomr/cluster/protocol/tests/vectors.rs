@@ -15,7 +15,8 @@ fn specification_has_each_message() {
         Ballot { round: 3, proposer: own.id },
         Silences::from([(other, Silence { length: secs(4), is_suspicious: true })]),
     );
-    let ping = |intent| Body::Ping(Ping { sent: secs(9), intent, condemned: Vec::new() });
+    let ping =
+        |intent| Body::Ping(Ping { sent: secs(9), intent, condemned: Vec::new(), offer: None });
     let seeker =
         Seeker { record: own.clone(), is_seed: true, is_ready: false, backs: None, lowest: None };
     let report =
@@ -26,6 +27,7 @@ fn specification_has_each_message() {
         acceptor: Acceptor::default(),
         silences: Silences::new(),
     };
+    let handover = Handover { epoch: 2, running: [7].into(), is_flushed: true };
     let vectors = [
         ("Ping, Seek", ping(Intent::Seek(Box::new(seeker)))),
         ("Ping, Stay", ping(Intent::Stay)),
@@ -41,6 +43,7 @@ fn specification_has_each_message() {
         ("Accepted", Body::Paxos(Paxos::Accepted(ballot))),
         ("Refusal", Body::Paxos(Paxos::Refusal(ballot))),
         ("Farewell", Body::Farewell(Box::new(farewell))),
+        ("Handover", Body::Handover { handover, is_request: true }),
     ];
     let mut rows = String::new();
     for (name, body) in vectors {

@@ -1,0 +1,327 @@
+//! [`Entities`] and [`EntityRef`]: what an application sends with.
+
+use std::any::type_name;
+use std::fmt;
+use std::future::{pending, poll_fn};
+use std::hash::{Hash, Hasher};
+use std::marker::PhantomData;
+use std::mem::DropGuard;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use serde::de::{DeserializeOwned, Error};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use tokio::sync::watch;
+use tokio::task;
+use tokio::time::{sleep_until, timeout};
+
+use super::super::ask::{Ask, Pending, ReplyTo};
+use super::super::handle::receiver;
+use super::super::mailbox::local_window;
+use super::super::remote::encode;
+use super::super::{ASK_PATH, Inner};
+use super::Region;
+use super::entity::{self, Entity, EntityError, EntityKind, Instance, StartFailure};
+use super::life::Kind;
+use super::route::{Link, Progress, Route};
+use super::tag::{self, AskTag};
+use crate::error::{AssociationError, CallError, SendError};
+use crate::messaging::tell::flush::Unconfirmed;
+use crate::peer::deadlock::GRACE;
+use crate::peer::outbound::Refused;
+use crate::peer::shared::refusal;
+use crate::typed::topic::unconfirmed;
+use crate::util::tasks::{after, consume_budget};
+use crate::wire::frame::{FrameError, RemoteTellRef};
+
+/// All entities of one kind, whose messages are of the type `M`; made by [`Cluster::entities`](crate::atomr::Cluster::entities).
+#[doc(alias("sharding", "grains", "ShardRegion"))]
+pub struct Entities<M> {
+    actors: Arc<Inner>,
+    name: Arc<str>,
+    messages: PhantomData<fn(M)>,
+}
+
+impl Region {
+    /// Declares a kind of entity. Unless this node `is_host`, it only sends.
+    pub(crate) fn declare<E, F>(
+        &self,
+        EntityKind { name, idle_timeout, .. }: EntityKind,
+        (is_host, is_singleton): (bool, bool),
+        start: impl Fn(Instance<E>) -> F + Send + Sync + 'static,
+    ) -> Result<Entities<E::Msg>, EntityError>
+    where
+        E: Entity,
+        F: Future<Output = Result<E, StartFailure>> + Send + 'static,
+    {
+        let path = entity::path(&name, "")?;
+        if is_host {
+            let kind = match is_singleton {
+                true => Kind::new(Some(path.into()), Duration::MAX, start),
+                false => Kind::new(None, idle_timeout, start),
+            };
+            self.0.entities.host.declare(&name, kind)?;
+            self.0.entities.news.notify_one();
+        }
+        Ok(Entities { actors: Arc::clone(&self.0), name: name.into(), messages: PhantomData })
+    }
+}
+
+impl<M> Entities<M> {
+    /// Returns a reference to the entity with this `key`. Its first message starts it.
+    ///
+    /// # Errors
+    /// [`EntityError::KeyTooLong`]: the key has more than 1024 bytes.
+    pub fn get(&self, key: impl AsRef<str>) -> Result<EntityRef<M>, EntityError> {
+        Ok(EntityRef::at(&self.actors, &entity::path(&self.name, key.as_ref())?))
+    }
+}
+
+/// A reference to an entity or a singleton, wherever that runs. It can travel in messages, and is cheap to clone.
+///
+/// The messages that one node sends to one entity are handled in order and at most once, also while the entity moves. Each that is not
+/// handled is [reported](crate::ClusterTransport::on_dead_letter). While the entity has no reachable owner, its messages wait for up to
+/// [`retention`](crate::ConfigBuilder::retention).
+pub struct EntityRef<M> {
+    actors: Arc<Inner>,
+    route: Arc<Route>,
+    messages: PhantomData<fn(M)>,
+}
+
+impl<M> EntityRef<M> {
+    pub(super) fn at(actors: &Arc<Inner>, path: &str) -> Self {
+        Self {
+            actors: Arc::clone(actors),
+            route: actors.entities.router.route(path),
+            messages: PhantomData,
+        }
+    }
+
+    /// The entity's key, which is empty for a singleton.
+    pub fn key(&self) -> &str {
+        tag::split(&self.route.path).map_or("", |(_, key)| key)
+    }
+
+    /// `/entity/<name>/<key>`. Interceptors and dead letters have it as their `target_path`.
+    pub fn path(&self) -> &str {
+        &self.route.path
+    }
+}
+
+impl<M: Serialize + Send + 'static> EntityRef<M> {
+    /// Sends `message`. This never waits and never fails, so the queue on this node has no limit.
+    pub fn tell(&self, message: M) {
+        match encode(&message) {
+            Ok(payload) => self.route.send(&self.actors, type_name::<M>(), &payload, None),
+            Err(error) => _ = self.report_unencoded(error, None),
+        }
+    }
+
+    fn report_unencoded(&self, error: FrameError, sender_path: Option<&str>) -> CallError {
+        let entity = self.actors.remote(&self.actors.own, &self.route.path);
+        entity.report_unencoded(
+            &RemoteTellRef { sender_path, ..entity.tell(type_name::<M>(), &[]) },
+            error,
+        )
+    }
+
+    /// Like [`tell`](Self::tell), but applies backpressure as [`ActorHandle::tell_when_ready`](crate::atomr::ActorHandle::tell_when_ready)
+    /// does. Cancel-safe: if you drop the future before it completes, the message was not sent.
+    ///
+    /// # Errors
+    /// Those of `ActorHandle::tell_when_ready`. All of them hand the message back.
+    pub async fn tell_when_ready(&self, message: M) -> Result<(), SendError<M>> {
+        let payload = match encode(&message) {
+            Ok(payload) => payload,
+            Err(error) => return Err(refusal(Refused::Frame(error), message)),
+        };
+        let (Self { actors, route, .. }, mut has_stalled) = (self, false);
+        loop {
+            let changed = route.changed.notified();
+            let link = {
+                let mut state = route.lock();
+                let link = route.open_link(actors, &mut state).cloned();
+                let has_room = state.held_bytes < local_window(&actors.node)
+                    && actors.local_messages.has_room(payload.len() as u64);
+                if link.is_none() && (has_room || has_stalled || actors.local_messages.held() == 0)
+                {
+                    route.hold(actors, &mut state, actors.hold(type_name::<M>(), &payload, None));
+                    break;
+                }
+                link
+            };
+            let Some(link) = link else {
+                // The handler for which the route waits may be waiting for this actor.
+                let is_actor =
+                    task::try_id().is_some_and(|id| actors.node.actor_tasks.may_have(id));
+                has_stalled = timeout(GRACE, changed).await.is_err() && is_actor;
+                continue;
+            };
+            tokio::select! {
+                biased;
+                Some(sent) = self.send_on(&link, &payload) => return sent.map_err(|error| error.with_message(message)),
+                () = changed => {}
+            }
+        }
+        consume_budget().await;
+        Ok(())
+    }
+
+    /// Waits for the link's window, and sends. `None` if the link has closed before.
+    async fn send_on(&self, link: &Arc<Link>, payload: &[u8]) -> Option<Result<(), SendError<()>>> {
+        let (target_path, sender_path) = (&*self.route.path, Some(&*link.tag));
+        let tell = RemoteTellRef { target_path, manifest: type_name::<M>(), payload, sender_path };
+        let mut sending = pin!(link.peer.send_to_mailbox_when_ready(&tell));
+        // Under the route's lock, so that no message enters a link that is closing.
+        poll_fn(|cx| match self.route.lock() {
+            state if state.is_open(link) => sending.as_mut().poll(cx).map(Some),
+            _ => Poll::Ready(None),
+        })
+        .await
+    }
+
+    /// Sends the message that `message` makes from a [`ReplyTo`], and returns a future for the reply, as
+    /// [`ActorHandle::ask`](crate::atomr::ActorHandle::ask) does. The message follows an entity that moves.
+    ///
+    /// # Errors
+    /// Those of `ActorHandle::ask`, and these. [`CallError::is_unhandled`] says whether it is safe to ask again.
+    ///
+    /// | error | cause |
+    /// |---|---|
+    /// | [`Refused`](CallError::Refused) | The entity cannot start, or an interceptor has refused the message. |
+    /// | [`Unreachable`](CallError::Unreachable) | The owner has got the message, and has then lost its entities. |
+    /// | [`NotConnected`](CallError::NotConnected), [`Expired`](CallError::Expired) | The entity has had no reachable owner in time. |
+    /// | [`ShuttingDown`](CallError::ShuttingDown) | This node is no member any more. |
+    pub fn ask<R>(&self, message: impl FnOnce(ReplyTo<R>) -> M, timeout: Duration) -> Ask<R>
+    where
+        R: DeserializeOwned + Send + 'static,
+    {
+        let Self { actors, route, .. } = self.clone();
+        // Before the deadline, so that the message is not sent after the ask has said that it was not.
+        let deadline_millis =
+            actors.node.uptime().saturating_add(timeout).as_millis().try_into().unwrap_or(u64::MAX);
+        let (deadline, mut pending) = (after(timeout), Pending::new(&actors));
+        let number = pending.number;
+        let payload = match encode(&message(pending.reply_to())) {
+            Ok(payload) => payload,
+            Err(error) => {
+                return Ask::new(std::future::ready(Err(
+                    self.report_unencoded(error, Some(ASK_PATH))
+                )));
+            }
+        };
+        let mut progress = route.lock().follow_ask(number);
+        route.send(&actors, type_name::<M>(), &payload, Some(AskTag { number, deadline_millis }));
+        let route = DropGuard::new(route, move |route| route.lock().forget_ask(number));
+        Ask::new(async move {
+            tokio::select! {
+                biased;
+                reply = pending.reply() => return reply,
+                error = loss(&mut progress) => return Err(error),
+                _ = actors.node.closing() => return Err(CallError::ConnectionLost(AssociationError::ShuttingDown)),
+                () = sleep_until(deadline) => {}
+            }
+            let _locked = route.lock();
+            Err(match &*progress.borrow() {
+                Progress::Held => CallError::NotConnected(None),
+                Progress::Sent(peer, trace) if peer.withdraw(trace, tag::void) => {
+                    CallError::Expired
+                }
+                Progress::Sent(..) => CallError::DeadlinePassed,
+                Progress::Lost(error) => error.clone(),
+            })
+        })
+    }
+}
+
+/// Waits until the message of an ask is lost.
+async fn loss(progress: &mut watch::Receiver<Progress>) -> CallError {
+    loop {
+        let now = progress.borrow_and_update().clone();
+        let in_transport = async {
+            match now {
+                Progress::Lost(error) => return error,
+                Progress::Sent(peer, trace) => {
+                    if let Err(lost) = trace.receipt.wait().await {
+                        let cause = lost.cause.as_deref().cloned();
+                        return cause.unwrap_or_else(|| {
+                            unconfirmed(Unconfirmed::Lost(lost.clone()), &peer)
+                        });
+                    }
+                }
+                Progress::Held => {}
+            }
+            pending().await
+        };
+        tokio::select! {
+            biased;
+            Ok(()) = progress.changed() => {}
+            error = in_transport => return error,
+        }
+    }
+}
+
+impl<M> Clone for Entities<M> {
+    fn clone(&self) -> Self {
+        Self {
+            actors: Arc::clone(&self.actors),
+            name: Arc::clone(&self.name),
+            messages: PhantomData,
+        }
+    }
+}
+
+impl<M> fmt::Debug for Entities<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Entities").field(&self.name).finish()
+    }
+}
+
+impl<M> Clone for EntityRef<M> {
+    fn clone(&self) -> Self {
+        Self {
+            actors: Arc::clone(&self.actors),
+            route: Arc::clone(&self.route),
+            messages: PhantomData,
+        }
+    }
+}
+
+impl<M> fmt::Debug for EntityRef<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("EntityRef").field(&self.path()).finish()
+    }
+}
+
+/// Two references are equal if they have the same path.
+impl<M> PartialEq for EntityRef<M> {
+    fn eq(&self, other: &Self) -> bool {
+        self.path() == other.path()
+    }
+}
+
+impl<M> Eq for EntityRef<M> {}
+
+impl<M> Hash for EntityRef<M> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.path().hash(state);
+    }
+}
+
+impl<M> Serialize for EntityRef<M> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.path())
+    }
+}
+
+/// Works where an [`ActorHandle`](crate::atomr::ActorHandle)'s does: in a message to an actor or an entity, and in a reply.
+impl<'de, M> Deserialize<'de> for EntityRef<M> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let path = String::deserialize(deserializer)?;
+        let (name, key) =
+            tag::split(&path).ok_or_else(|| D::Error::custom("this is no path of an entity"))?;
+        Ok(Self::at(&receiver()?, &entity::path(name, key).map_err(D::Error::custom)?))
+    }
+}

@@ -1,0 +1,499 @@
+//! [`Route`]: this node's messages to one entity, which keep their order when the entity moves.
+//!
+//! A route sends on one [`Link`] at a time. When the placement changes, it holds further messages until all on that link are handled or
+//! have come back. A task then sends those that came back, and then the held ones.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::future::pending;
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures_util::future::select;
+use tokio::sync::futures::OwnedNotified;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use super::super::{ASK_PATH, Inner};
+use super::delivery::Cause;
+use super::tag::{self, AskTag, Direction, Tag};
+use crate::adapters::atomr::placement::{Key, ProcessId};
+use crate::error::{AssociationError, CallError, SendError};
+use crate::node_state::memory::Charge;
+use crate::peer::Peer;
+use crate::peer::outbound::Ticket;
+use crate::peer::outbound::outboxes::Trace;
+use crate::telemetry::event::LostReason;
+use crate::typed::topic::refusal;
+use crate::util::standby::time::wait_until;
+use crate::util::sync::{Mutex, MutexGuard};
+use crate::util::text::{MAX_ERROR_BYTES, escape_truncated};
+use crate::wire::frame::RemoteTellRef;
+use crate::wire::lane::TargetHash;
+
+/// An owner in one epoch.
+pub(super) struct Link {
+    pub(super) owner: ProcessId,
+    pub(super) epoch: u64,
+    pub(super) peer: Peer,
+    /// That of a message which is no ask.
+    pub(super) tag: String,
+    news: Arc<Notify>,
+}
+
+impl Link {
+    pub(super) fn new(owner: ProcessId, epoch: u64, peer: Peer, news: &Arc<Notify>) -> Self {
+        let tag = Tag { owner, epoch, ask: None, direction: Direction::ToOwner }.to_string();
+        Self { owner, epoch, peer, tag, news: Arc::clone(news) }
+    }
+
+    pub(super) fn has_sent(&self, tag: Tag) -> bool {
+        (tag.owner, tag.epoch) == (self.owner, self.epoch)
+    }
+}
+
+/// An owner that is leaving waits for this.
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.news.notify_one();
+    }
+}
+
+/// Routes hold their messages for an owner that is not. If it has crashed, only those that were sent before are in doubt.
+pub(super) fn is_reachable(peer: &Peer) -> bool {
+    peer.0.status().why_unreachable().is_none()
+}
+
+pub(super) struct Route {
+    pub(super) path: Arc<str>,
+    pub(super) key: Key,
+    target: TargetHash,
+    state: Mutex<State>,
+    /// Notified when the link closes, and when held messages have left.
+    pub(super) changed: Notify,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    /// Where messages may be pending.
+    link: Option<Arc<Link>>,
+    /// Whether that link takes no further messages.
+    is_closing: bool,
+    /// An owner has returned a message of the epoch before this one.
+    min_epoch: u64,
+    /// What the closing link has returned. It is older than all that is `held`.
+    returned: VecDeque<Held>,
+    held: VecDeque<Held>,
+    pub(super) held_bytes: usize,
+    has_task: bool,
+    /// The asks that wait for their reply, by their number.
+    asks: BTreeMap<u64, watch::Sender<Progress>>,
+}
+
+/// A message that waits for an owner.
+pub(super) struct Held {
+    manifest: String,
+    payload: Vec<u8>,
+    ask: Option<AskTag>,
+    since: Instant,
+    memory: Charge,
+    _counted: Arc<()>,
+    _delays_shutdown: watch::Receiver<()>,
+}
+
+/// Where the message of an ask is.
+#[derive(Clone)]
+pub(super) enum Progress {
+    Held,
+    Sent(Peer, Arc<Trace>),
+    Lost(CallError),
+}
+
+/// What keeps a route from sending what it holds.
+enum Wait {
+    Settlement(OwnedNotified),
+    Placement,
+    Reachability(Peer),
+}
+
+type Loss = (Held, LostReason, CallError);
+
+impl Inner {
+    pub(super) fn hold(&self, manifest: &str, payload: &[u8], ask: Option<AskTag>) -> Held {
+        let bytes =
+            Ticket::of(&RemoteTellRef { target_path: "", manifest, payload, sender_path: None })
+                .bytes;
+        Held {
+            manifest: manifest.into(),
+            payload: payload.into(),
+            ask,
+            since: Instant::now(),
+            memory: self.local_messages.charge(bytes as u64),
+            _counted: Arc::clone(&self.entities.router.held),
+            _delays_shutdown: self.node.local_messages.subscribe(),
+        }
+    }
+}
+
+impl Route {
+    pub(super) fn new(path: &str) -> Self {
+        let key = Key::new(tag::split(path).map_or("", |(name, _)| name), path);
+        let (state, changed) = Default::default();
+        Self { path: path.into(), key, target: TargetHash::of(path.as_bytes()), state, changed }
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+
+    /// `None` if all messages on `link` are settled.
+    fn unsettled(&self, link: &Link) -> Option<OwnedNotified> {
+        link.peer.0.outboxes.lock().unsettled(self.target)
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        let state = self.lock();
+        !state.has_task && state.link.as_ref().is_none_or(|link| self.unsettled(link).is_none())
+    }
+
+    /// Waits until it [is idle](Self::is_idle). Cancel-safe.
+    pub(super) async fn idle(&self) {
+        loop {
+            let changed = self.changed.notified();
+            let (has_task, unsettled) = {
+                let state = self.lock();
+                (state.has_task, state.link.as_ref().and_then(|link| self.unsettled(link)))
+            };
+            match unsettled {
+                Some(settled) => _ = select(pin!(settled), pin!(changed)).await,
+                None if has_task => changed.await,
+                None => return,
+            }
+        }
+    }
+
+    /// The link for the next message. `None` if that has to be held.
+    pub(super) fn open_link<'a>(
+        &self,
+        actors: &Inner,
+        state: &'a mut State,
+    ) -> Option<&'a Arc<Link>> {
+        if state.has_task || state.is_closing || self.choose_link(actors, state).is_err() {
+            return None;
+        }
+        state.link.as_ref()
+    }
+
+    fn choose_link(&self, actors: &Inner, state: &mut State) -> Result<(), Wait> {
+        let check = |link: &Link| match is_reachable(&link.peer) {
+            true => Ok(()),
+            false => Err(Wait::Reachability(link.peer.clone())),
+        };
+        if let Some(link) = &state.link {
+            return check(link);
+        }
+        let map = actors.entities.router.map.read();
+        let link = map
+            .link(self.key)
+            .filter(|link| link.epoch >= state.min_epoch)
+            .ok_or(Wait::Placement)?;
+        check(link)?;
+        state.link = Some(Arc::clone(link));
+        Ok(())
+    }
+
+    /// Sends a message, or holds it. A loss is reported.
+    pub(super) fn send(
+        self: &Arc<Self>,
+        actors: &Inner,
+        manifest: &str,
+        payload: &[u8],
+        ask: Option<AskTag>,
+    ) {
+        let mut state = self.lock();
+        if self.open_link(actors, &mut state).is_none() {
+            return self.hold(actors, &mut state, actors.hold(manifest, payload, ask));
+        }
+        if let Err((reason, cause)) = self.transmit(&state, manifest, payload, ask) {
+            drop(state);
+            self.report(actors, [(actors.hold(manifest, payload, ask), reason, cause)]);
+        }
+    }
+
+    fn transmit(
+        &self,
+        state: &State,
+        manifest: &str,
+        payload: &[u8],
+        ask: Option<AskTag>,
+    ) -> Result<(), (LostReason, CallError)> {
+        let link = state.link.as_ref().expect("the caller has chosen it");
+        let of_ask = ask.map(|_| {
+            Tag { owner: link.owner, epoch: link.epoch, ask, direction: Direction::ToOwner }
+                .to_string()
+        });
+        let sender_path = Some(of_ask.as_deref().unwrap_or(&link.tag));
+        let tell = RemoteTellRef { target_path: &self.path, manifest, payload, sender_path };
+        let trace = ask.map(|_| Arc::<Trace>::default());
+        link.peer.send_to_mailbox(&tell, trace.as_ref()).map_err(|error| match error {
+            SendError::Quarantined(()) => (LostReason::Quarantined, refusal(&error)),
+            SendError::ShuttingDown(()) => (LostReason::ShutDown, refusal(&error)),
+            _ => (LostReason::Unsendable, refusal(&error)),
+        })?;
+        if let Some(trace) = trace {
+            state.note(ask, Progress::Sent(link.peer.clone(), trace));
+        }
+        Ok(())
+    }
+
+    pub(super) fn hold(self: &Arc<Self>, actors: &Inner, state: &mut State, held: Held) {
+        state.count(&held);
+        state.held.push_back(held);
+        self.ensure_task(actors, state);
+    }
+
+    /// Holds messages that are older than those which it holds already.
+    pub(super) fn hold_first(self: &Arc<Self>, actors: &Inner, older: Vec<Held>) {
+        let mut state = self.lock();
+        state.prepend(older);
+        self.ensure_task(actors, &mut state);
+    }
+
+    /// Sends no further message on the link, if that is `stale`. Call [`resume`](Self::resume) afterwards.
+    pub(super) fn close_if(&self, actors: &Inner, is_stale: impl Fn(&Link) -> bool) {
+        let mut state = self.lock();
+        if state.link.as_deref().is_some_and(is_stale) {
+            self.close(actors, &mut state);
+        }
+    }
+
+    fn close(&self, actors: &Inner, state: &mut State) {
+        if let Some(link) = state.link.clone()
+            && !std::mem::replace(&mut state.is_closing, true)
+        {
+            let mut unsent = Vec::new();
+            link.peer.recall_held(self.target, |tell| {
+                unsent.extend(
+                    Tag::of(tell).map(|tag| actors.hold(tell.manifest, tell.payload, tag.ask)),
+                );
+            });
+            state.prepend(unsent);
+            self.changed.notify_waiters();
+        }
+    }
+
+    /// Stops waiting for a closing link whose owner `is_gone`. The transport reports the messages that it has sent there.
+    pub(super) fn abandon_if(&self, is_gone: impl Fn(&Link) -> bool) {
+        let mut state = self.lock();
+        let Some(link) = state.link.clone().filter(|link| is_gone(link)) else { return };
+        if self.unsettled(&link).is_some() {
+            let reason =
+                link.peer.0.status().why_unreachable().unwrap_or(AssociationError::TimedOut);
+            for ask in state.asks.values().filter(|ask| matches!(*ask.borrow(), Progress::Sent(..)))
+            {
+                ask.send_replace(Progress::Lost(CallError::Unreachable {
+                    reason: reason.clone(),
+                    sent: true,
+                }));
+            }
+        }
+        state.end_link();
+    }
+
+    pub(super) fn resume(self: &Arc<Self>, actors: &Inner) {
+        let mut state = self.lock();
+        if state.is_closing
+            && state.link.as_ref().is_some_and(|link| self.unsettled(link).is_none())
+        {
+            state.end_link();
+        }
+        if state.is_closing || !state.held.is_empty() {
+            self.ensure_task(actors, &mut state);
+        }
+    }
+
+    pub(super) fn on_returned(
+        self: &Arc<Self>,
+        actors: &Inner,
+        tell: &RemoteTellRef<'_>,
+        tag: Tag,
+    ) {
+        let mut lines = tell.sender_path.unwrap_or_default().split('\n');
+        let held = actors.hold(lines.next().unwrap_or_default(), tell.payload, tag.ask);
+        let cause =
+            lines.next().and_then(|line| Cause::parse(&escape_truncated(line, MAX_ERROR_BYTES)));
+        let mut state = self.lock();
+        if cause.is_none() && state.link.as_ref().is_some_and(|link| link.has_sent(tag)) {
+            state.min_epoch = tag.epoch + 1;
+            self.close(actors, &mut state);
+            state.count(&held);
+            state.returned.push_back(held);
+            return self.ensure_task(actors, &mut state);
+        }
+        drop(state);
+        // If the route has given up on that owner, later messages have overtaken this one.
+        let cause = cause.unwrap_or_else(|| {
+            CallError::Refused("the entity has moved while its owner was unreachable".into())
+        });
+        self.report(actors, [(held, LostReason::HandlerFailed, cause)]);
+    }
+
+    fn ensure_task(self: &Arc<Self>, actors: &Inner, state: &mut State) {
+        if !std::mem::replace(&mut state.has_task, true) {
+            actors.node.runtime.spawn(Arc::clone(self).run(actors.arc()));
+        }
+    }
+
+    /// Runs until the link is open, and nothing is held.
+    async fn run(self: Arc<Self>, actors: Arc<Inner>) {
+        let router = &actors.entities.router;
+        loop {
+            let (placed, changed) = (router.changed.notified(), self.changed.notified());
+            let mut losses = Vec::new();
+            let wait = self.advance(&actors, &mut losses);
+            self.report(&actors, losses);
+            let Some((wait, expiry)) = wait else {
+                return self.changed.notify_waiters();
+            };
+            let progress = async {
+                match wait {
+                    Wait::Settlement(settled) => settled.await,
+                    Wait::Placement => pending().await,
+                    Wait::Reachability(peer) => reachable(&peer).await,
+                }
+            };
+            tokio::select! {
+                biased;
+                () = placed => {}
+                () = changed => {}
+                () = progress => {}
+                () = wait_until(expiry) => {}
+                _ = actors.node.closing() => {}
+            }
+        }
+    }
+
+    /// Sends or gives up what it can. Returns what the rest waits for, and when the oldest of it expires.
+    fn advance(&self, actors: &Inner, losses: &mut Vec<Loss>) -> Option<(Wait, Option<Instant>)> {
+        let state = &mut *self.lock();
+        let wait =
+            match state.link.as_ref().filter(|_| state.is_closing).map(|link| self.unsettled(link))
+            {
+                Some(Some(settled)) => Err(Wait::Settlement(settled)),
+                closed => {
+                    if closed.is_some() {
+                        state.end_link();
+                    }
+                    self.choose_link(actors, state)
+                }
+            };
+        let Err(wait) = wait else {
+            self.send_held(actors, state, losses);
+            state.has_task = false;
+            return None;
+        };
+        let (retention, is_closing) = (actors.node.config.retention, actors.node.is_closing());
+        let map = actors.entities.router.map.read();
+        let is_hopeless = is_closing
+            || (map.is_final && map.link(self.key).is_none_or(|link| link.epoch < state.min_epoch));
+        let reason = if is_closing { LostReason::ShutDown } else { LostReason::Expired };
+        let mut expiry = None;
+        for queue in [&mut state.returned, &mut state.held] {
+            while let Some(held) =
+                queue.pop_front_if(|held| is_hopeless || held.since.elapsed() >= retention)
+            {
+                state.held_bytes -= held.memory.bytes() as usize;
+                let cause = if is_hopeless {
+                    CallError::ShuttingDown
+                } else {
+                    CallError::NotConnected(None)
+                };
+                losses.push((held, reason, cause));
+            }
+            let next = queue.front().and_then(|held| held.since.checked_add(retention));
+            expiry = expiry.into_iter().chain(next).min();
+        }
+        state.has_task = !is_hopeless && (state.is_closing || !state.held.is_empty());
+        state.has_task.then_some((wait, expiry))
+    }
+
+    fn send_held(&self, actors: &Inner, state: &mut State, losses: &mut Vec<Loss>) {
+        let now_millis = actors.node.uptime().as_millis();
+        state.held_bytes = 0;
+        for held in std::mem::take(&mut state.held) {
+            let sent = match held.ask {
+                Some(ask) if u128::from(ask.deadline_millis) <= now_millis => {
+                    Err((LostReason::Expired, CallError::Expired))
+                }
+                ask => self.transmit(state, &held.manifest, &held.payload, ask),
+            };
+            if let Err((reason, cause)) = sent {
+                losses.push((held, reason, cause));
+            }
+        }
+    }
+
+    /// Call this without the route's lock, because it may run the application's hook.
+    fn report(&self, actors: &Inner, losses: impl IntoIterator<Item = Loss>) {
+        for (held, reason, cause) in losses {
+            self.lock().note(held.ask, Progress::Lost(cause.clone()));
+            let entity = actors.remote(&actors.own, &self.path);
+            let sender_path = held.ask.map(|_| ASK_PATH);
+            entity.report(
+                &RemoteTellRef { sender_path, ..entity.tell(&held.manifest, &held.payload) },
+                reason,
+                cause,
+            );
+        }
+    }
+}
+
+impl State {
+    pub(super) fn is_open(&self, link: &Arc<Link>) -> bool {
+        !self.has_task
+            && !self.is_closing
+            && self.link.as_ref().is_some_and(|own| Arc::ptr_eq(own, link))
+    }
+
+    pub(super) fn follow_ask(&mut self, number: u64) -> watch::Receiver<Progress> {
+        self.asks.entry(number).or_insert(watch::Sender::new(Progress::Held)).subscribe()
+    }
+
+    pub(super) fn forget_ask(&mut self, number: u64) {
+        self.asks.remove(&number);
+    }
+
+    fn note(&self, ask: Option<AskTag>, progress: Progress) {
+        if let Some(ask) = ask.and_then(|ask| self.asks.get(&ask.number)) {
+            ask.send_replace(progress);
+        }
+    }
+
+    /// `held` is about to be queued.
+    fn count(&mut self, held: &Held) {
+        self.held_bytes += held.memory.bytes() as usize;
+        self.note(held.ask, Progress::Held);
+    }
+
+    fn prepend(&mut self, older: Vec<Held>) {
+        for held in older.into_iter().rev() {
+            self.count(&held);
+            self.held.push_front(held);
+        }
+    }
+
+    fn end_link(&mut self) {
+        (self.link, self.is_closing) = (None, false);
+        self.returned.append(&mut self.held);
+        self.held = std::mem::take(&mut self.returned);
+    }
+}
+
+async fn reachable(peer: &Peer) {
+    loop {
+        let changed = peer.0.changed.notified();
+        if is_reachable(peer) {
+            return;
+        }
+        changed.await;
+    }
+}

@@ -1,0 +1,157 @@
+//! [`Router`]: this node's [routes](Route) to entities, and the owners that they lead to.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use tokio::sync::Notify;
+
+use super::super::Inner;
+use super::route::{Link, Route};
+use super::tag::{self, Direction, Tag};
+use crate::adapters::atomr::placement::{Key, Placement, ProcessId};
+use crate::util::sync::{Mutex, RwLock};
+use crate::wire::frame::RemoteTellRef;
+
+#[derive(Default)]
+pub(super) struct Router {
+    /// Those that have a reference or messages, and some that had.
+    routes: Mutex<foldhash::HashMap<Arc<str>, Arc<Route>>>,
+    pub(super) map: RwLock<Map>,
+    /// Notified after the map has changed.
+    pub(super) changed: Notify,
+    /// The links of earlier epochs, which live while a route still waits for its messages there.
+    past: Mutex<Vec<Weak<Link>>>,
+    /// Each message that a route holds has a clone.
+    pub(super) held: Arc<()>,
+}
+
+/// Where messages go now.
+#[derive(Default)]
+pub(super) struct Map {
+    placement: Arc<Placement>,
+    links: BTreeMap<ProcessId, Arc<Link>>,
+    /// Whether no further placement will come, because this node is no member any more.
+    pub(super) is_final: bool,
+}
+
+impl Map {
+    pub(super) fn link(&self, key: Key) -> Option<&Arc<Link>> {
+        self.links.get(&self.placement.owner(key)?.process)
+    }
+}
+
+impl Router {
+    /// `path` must be that of an entity.
+    pub(super) fn route(&self, path: &str) -> Arc<Route> {
+        let mut routes = self.routes.lock();
+        if let Some(route) = routes.get(path) {
+            return Arc::clone(route);
+        }
+        if routes.len() == routes.capacity() {
+            routes.retain(|_, route| Arc::strong_count(route) > 1 || !route.is_idle());
+            let len = routes.len();
+            routes.shrink_to(2 * len);
+            routes.reserve(len);
+        }
+        let route = Arc::new(Route::new(path));
+        routes.insert(Arc::clone(&route.path), Arc::clone(&route));
+        route
+    }
+
+    /// In a fixed order, so that a simulation repeats.
+    fn routes(&self) -> Vec<Arc<Route>> {
+        let mut routes = Vec::from_iter(self.routes.lock().values().cloned());
+        routes.sort_by_key(|route| route.key.digest());
+        routes
+    }
+
+    pub(super) fn is_in_use(&self) -> bool {
+        !self.routes.lock().is_empty()
+    }
+
+    pub(super) fn buffered(&self) -> u64 {
+        Arc::strong_count(&self.held) as u64 - 1
+    }
+
+    pub(super) fn on_placement(&self, actors: &Inner, placement: &Arc<Placement>, is_final: bool) {
+        self.update_map(actors, placement, is_final);
+        let routes = self.routes();
+        let is_stale =
+            |link: &Link| link.epoch != placement.epoch || !placement.hosts.contains(&link.owner);
+        routes.iter().for_each(|route| route.close_if(actors, is_stale));
+        if !is_final {
+            self.abandon_former_hosts(actors, placement, &routes);
+        }
+        routes.iter().for_each(|route| route.resume(actors));
+        self.changed.notify_waiters();
+    }
+
+    fn update_map(&self, actors: &Inner, placement: &Arc<Placement>, is_final: bool) {
+        let mut map = self.map.write();
+        let mut past = self.past.lock();
+        past.retain(|link| link.strong_count() > 0);
+        if placement.epoch != map.placement.epoch {
+            past.extend(std::mem::take(&mut map.links).values().map(Arc::downgrade));
+            for owner in placement.owners.values().flatten() {
+                if !map.links.contains_key(&owner.process)
+                    && let Ok(peer) = actors.transport.peer_or_self(&owner.address)
+                {
+                    let link =
+                        Link::new(owner.process, placement.epoch, peer, &actors.entities.news);
+                    map.links.insert(owner.process, Arc::new(link));
+                }
+            }
+        }
+        (map.placement, map.is_final) = (Arc::clone(placement), is_final);
+    }
+
+    /// Stops waiting for members whose entities others have taken over. What was never sent to them goes to the new owners.
+    fn abandon_former_hosts(&self, actors: &Inner, placement: &Placement, routes: &[Arc<Route>]) {
+        // This node itself returns all that it has not handled.
+        let is_gone = |link: &Link| {
+            !placement.hosts.contains(&link.owner) && Some(link.owner) != placement.own
+        };
+        let gone = Vec::from_iter(self.past_links().into_iter().filter(|link| is_gone(link)));
+        for link in &gone {
+            let mut unsent = BTreeMap::<_, Vec<_>>::new();
+            let take = |tell: &RemoteTellRef<'_>| {
+                let is_of_link =
+                    |tag: &Tag| tag.direction == Direction::ToOwner && link.has_sent(*tag);
+                let Some(tag) = Tag::of(tell).filter(is_of_link) else { return false };
+                unsent.entry(tell.target_path.to_owned()).or_default().push(actors.hold(
+                    tell.manifest,
+                    tell.payload,
+                    tag.ask,
+                ));
+                true
+            };
+            link.peer.recall_unsent(take, tag::void);
+            unsent.into_iter().for_each(|(path, held)| self.route(&path).hold_first(actors, held));
+        }
+        if !gone.is_empty() {
+            routes.iter().for_each(|route| route.abandon_if(is_gone));
+        }
+    }
+
+    fn past_links(&self) -> Vec<Arc<Link>> {
+        self.past.lock().iter().filter_map(Weak::upgrade).collect()
+    }
+
+    /// Whether all messages of earlier epochs to `owner` are settled.
+    pub(super) fn is_flushed(&self, owner: ProcessId) -> bool {
+        self.past.lock().iter().all(|link| link.upgrade().is_none_or(|link| link.owner != owner))
+    }
+
+    /// Waits until each route has been idle once.
+    pub(super) async fn settled(&self) {
+        for route in self.routes() {
+            route.idle().await;
+        }
+    }
+
+    pub(super) fn on_returned(&self, actors: &Inner, tell: &RemoteTellRef<'_>, tag: Tag) {
+        if tag::split(tell.target_path).is_some() {
+            self.route(tell.target_path).on_returned(actors, tell, tag);
+        }
+    }
+}

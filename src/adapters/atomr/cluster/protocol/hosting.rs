@@ -1,0 +1,153 @@
+//! Which members host entities. The views carry that, so that all members agree on each [`Placement`].
+//!
+//! A member may start an entity's handler only in the first quarter of its lease. A view takes its entities away only if it proves a
+//! longer silence than that. The member then renews its lease only in that view or a later one, where it sees the break.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::message::Body;
+use super::view::{Seat, View};
+use super::{Membership, ProcessId, Sender, Stage, Time};
+use crate::adapters::atomr::placement::{Handover, KindId, Member, Placement};
+
+/// What a member says about its entities. It only grows, so the order in which offers arrive does not matter.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Offer {
+    pub(super) kinds: BTreeSet<KindId>,
+    /// If so, it owns only the kinds that no other member hosts.
+    pub(super) is_leaving: bool,
+}
+
+impl Offer {
+    fn with(&self, other: &Self) -> Self {
+        Self { kinds: &self.kinds | &other.kinds, is_leaving: self.is_leaving || other.is_leaving }
+    }
+}
+
+impl Seat {
+    /// Sets the `offer` and `host_since` of this seat of view `number`, in which both are still those of the previous view.
+    pub(super) fn update_hosting(&mut self, number: u64, offer: &Offer) {
+        let was_fenced = !self.offer.kinds.is_empty() && self.host_since.is_none();
+        let is_fenced =
+            self.silence >= self.record.lease.fencing_silence() || (was_fenced && self.is_suspect);
+        self.offer = self.offer.with(offer);
+        if is_fenced || self.offer.kinds.is_empty() {
+            self.host_since = None;
+        } else {
+            self.host_since.get_or_insert(number);
+        }
+    }
+}
+
+impl View {
+    fn hosts(&self) -> impl Iterator<Item = &Seat> {
+        self.seats.iter().filter(|seat| seat.host_since.is_some())
+    }
+
+    fn owners(&self) -> BTreeMap<KindId, Vec<&Seat>> {
+        let mut owners = BTreeMap::<_, Vec<_>>::new();
+        for seat in self.hosts() {
+            seat.offer.kinds.iter().for_each(|kind| owners.entry(*kind).or_default().push(seat));
+        }
+        for seats in owners.values_mut() {
+            if seats.iter().any(|seat| !seat.offer.is_leaving) {
+                seats.retain(|seat| !seat.offer.is_leaving);
+            }
+        }
+        owners
+    }
+
+    pub(super) fn has_same_owners(&self, other: &Self) -> bool {
+        let [own, other] = [self, other].map(|view| {
+            let ids = |(kind, seats): (KindId, Vec<&Seat>)| {
+                (kind, Vec::from_iter(seats.iter().map(|seat| seat.record.id)))
+            };
+            Vec::from_iter(view.owners().into_iter().map(ids))
+        });
+        own == other
+    }
+}
+
+impl Membership {
+    /// Offers to host the entities of these `kinds`.
+    pub(crate) fn offer(&mut self, now: Time, kinds: BTreeSet<KindId>) {
+        if matches!(self.stage, Stage::Outside | Stage::Member) && self.offer.kinds != kinds {
+            self.offer.kinds = kinds;
+            if self.is_seated() {
+                self.ping_all(now);
+                self.hurry(now);
+            }
+        }
+    }
+
+    pub(super) fn is_host(&self, member: ProcessId) -> bool {
+        self.view.as_ref().and_then(|view| view.seat(member)?.host_since).is_some()
+    }
+
+    /// What this member's seat lacks of its offer.
+    pub(super) fn open_offer(&self) -> Option<Offer> {
+        let seat = self.view.as_ref()?.seat(self.own.id)?;
+        (seat.offer != self.offer).then(|| self.offer.clone())
+    }
+
+    pub(super) fn offer_of(&self, member: ProcessId) -> &Offer {
+        if member == self.own.id { &self.offer } else { &self.contacts[&member].offer }
+    }
+
+    pub(super) fn on_offer(&mut self, now: Time, member: ProcessId, offer: &Offer) {
+        let Some(contact) = self.contacts.get_mut(&member) else { return };
+        let offer = contact.offer.with(offer);
+        if contact.offer != offer {
+            contact.offer = offer;
+            self.hurry(now);
+        }
+    }
+
+    /// Begins a round for the open offers without waiting for the next tick, because a member that shuts down has little time.
+    pub(super) fn hurry(&mut self, now: Time) {
+        let is_open = |seat: &Seat| seat.offer != seat.offer.with(self.offer_of(seat.record.id));
+        if self.is_seated() && self.round.is_none() && self.seats().iter().any(is_open) {
+            self.drive_round(now);
+        }
+    }
+
+    /// `None` unless this process has a seat.
+    pub(crate) fn placement(&self) -> Option<Placement> {
+        let view = self.view.as_deref().filter(|_| self.is_seated())?;
+        let member = |seat: &Seat| Member::new(seat.record.id, &seat.record.address);
+        let members =
+            |(kind, seats): (KindId, Vec<&Seat>)| (kind, seats.into_iter().map(member).collect());
+        let leaving = view.hosts().filter(|seat| seat.offer.is_leaving);
+        Some(Placement {
+            epoch: view.epoch,
+            owners: view.owners().into_iter().map(members).collect(),
+            members: view.seats.iter().map(member).collect(),
+            hosts: view.hosts().map(|seat| seat.record.id).collect(),
+            leaving: leaving.map(|seat| seat.record.id).collect(),
+            own: Some(self.own.id),
+            host_since: view.seat(self.own.id)?.host_since,
+        })
+    }
+
+    /// Until when no view can take this member's entities away without its consent.
+    pub(crate) fn hosts_until(&self) -> Option<Time> {
+        let lease = self.own.lease;
+        let end = self
+            .lease_end
+            .filter(|_| matches!(self.stage, Stage::Member | Stage::Leaving { .. }))?;
+        Some(end - lease.length() + lease.for_entities())
+    }
+
+    /// If it `is_request`, the receiver responds with its own.
+    pub(crate) fn send_handover(&mut self, to: ProcessId, handover: Handover, is_request: bool) {
+        self.send(self.addresses(|id| id == to), Body::Handover { handover, is_request });
+    }
+
+    pub(super) fn on_handover(&mut self, sender: Sender<'_>, handover: Handover, is_request: bool) {
+        if self.is_seated() && self.has_seat(sender) {
+            self.handovers.push((sender.id, handover, is_request));
+        }
+    }
+}
