@@ -1,16 +1,17 @@
-//! Three processes form an atomr cluster, and its oldest member serves a counter. The example kills that process, and exits with 0
-//! only if another one then serves the counter.
+//! Three processes form an atomr cluster, which runs a counter as a singleton. The example kills the counter's process, and exits
+//! with 0 only if another one then serves the counter.
 //!
 //! ```sh
 //! cargo run --example atomr_singleton
 //! ```
 
 use std::collections::{HashMap, HashSet};
+use std::future::ready;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use atomr_core::prelude::{Actor, ActorSystem, Context, Props, async_trait};
-use cluster_quic::atomr::{Cluster, ReplyTo};
+use atomr_core::actor::ActorSystem;
+use cluster_quic::atomr::{Cluster, Entity, Instance, ReplyTo};
 use cluster_quic::{ClusterSecret, ClusterTransport, Config};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -20,32 +21,28 @@ use tokio::time::{interval, timeout};
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-/// Short, so that the takeover is quick. A member that is paused for this long is removed too, so the default is 20 s.
-const LEASE: Duration = Duration::from_secs(3);
+/// Short, so that the takeover is quick. A member that is paused for this long is removed, so the default is 20 s.
+const LEASE: Duration = Duration::from_secs(8);
 
 /// How often each member increments the counter, and how long it waits for the reply.
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// Runs on every member, but serves only on the oldest. The count is in memory, so it is lost with its process.
+/// The count is in memory, so it is lost with its process.
 struct Counter {
-    cluster: Cluster,
+    host: String,
     count: u64,
 }
 
-/// The reply is the new count.
+/// The reply is the new count, and the address of the counter's node.
 #[derive(Serialize, Deserialize)]
-struct Increment(ReplyTo<u64>);
+struct Increment(ReplyTo<(u64, String)>);
 
-#[async_trait]
-impl Actor for Counter {
+impl Entity for Counter {
     type Msg = Increment;
 
-    async fn handle(&mut self, _: &mut Context<Self>, Increment(reply): Increment) {
-        // Check for each message: this process may have been paused, and replaced meanwhile.
-        if self.cluster.is_oldest() {
-            self.count += 1;
-            reply.send(self.count);
-        }
+    async fn handle(&mut self, _: &Instance<Self>, Increment(reply): Increment) {
+        self.count += 1;
+        reply.send((self.count, self.host.clone()));
     }
 }
 
@@ -60,9 +57,9 @@ async fn member(secret: ClusterSecret) -> Result {
 
     let system = ActorSystem::create("demo", Default::default()).await?;
     let cluster = Cluster::builder(&system, &node).lease(LEASE).join(seeds.split(' '))?;
-    let (actors, handle) = (cluster.actors(), cluster.clone());
-    let counter = Props::create(move || Counter { cluster: handle.clone(), count: 0 });
-    actors.expose_actor(system.actor_of(counter, "counter")?);
+    let host = node.address().to_string();
+    let counter = cluster
+        .singleton("counter", move |_| ready(Ok(Counter { host: host.clone(), count: 0 })))?;
 
     let mut ticks = interval(PERIOD);
     loop {
@@ -71,11 +68,9 @@ async fn member(secret: ClusterSecret) -> Result {
             removal = cluster.removed() => return Err(removal.into()),
             _ = input.next_line() => return Ok(cluster.leave().await?),
         }
-        let Some(oldest) = cluster.oldest() else { continue };
-        let counter = actors.handle_at(&format!("{}/user/counter", oldest.address))?;
-        // The asks fail while the oldest member is dead but not yet removed.
-        if let Ok(count) = counter.ask(Increment, PERIOD).await {
-            println!("gets count {count} from {}", oldest.address);
+        // The asks time out until the cluster is founded, and until another member has taken over from a dead one.
+        if let Ok((count, host)) = counter.ask(Increment, PERIOD).await {
+            println!("gets count {count} from {host}");
         }
     }
 }
@@ -113,18 +108,18 @@ async fn demo(members: &mut HashMap<String, Child>) -> Result {
         say(&format!("{client} {line}"));
         Ok((client, line.rsplit_once(" from ").ok_or("unexpected output")?.1.into()))
     };
-    let (mut clients, mut oldest, mut responses) = (HashSet::new(), String::new(), 0);
+    let (mut clients, mut host, mut responses) = (HashSet::new(), String::new(), 0);
     while clients.len() < 3 || responses < 6 {
         let (client, server) = response().await?;
         clients.insert(client);
-        (oldest, responses) = (server, responses + 1);
+        (host, responses) = (server, responses + 1);
     }
 
-    members.get_mut(&oldest).ok_or("unknown server")?.kill().await?;
+    members.get_mut(&host).ok_or("unknown server")?.kill().await?;
     let killed = Instant::now();
-    say(&format!("{oldest}, the oldest, is killed with SIGKILL; its lease is {LEASE:?}"));
-    while response().await?.1 == oldest {}
-    say(&format!("the next oldest serves the counter, {:.1?} after the kill", killed.elapsed()));
+    say(&format!("{host} is killed with SIGKILL; its lease is {LEASE:?}"));
+    while response().await?.1 == host {}
+    say(&format!("another member serves the counter, {:.1?} after the kill", killed.elapsed()));
     say("the count is not persisted, so it has started again at 1");
     Ok(())
 }
