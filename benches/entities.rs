@@ -161,6 +161,7 @@ async fn memory(targets: &[Target], start: impl FnOnce() -> Result<()>) -> Resul
 fn main() -> Result<()> {
     let options = Options::parse("usage: cargo bench --bench entities -- [OPTION]...");
     harness::run(&options, Report::new("entities", "Entities beside exposed actors"), |report| {
+        ensure!(options.selects("entities"), "there is only the case `entities`");
         let runtime = tokio::runtime::Runtime::new()?;
         let members = runtime.block_on(form_cluster())?;
         let (sender, host_of) = (&members[HOSTS], |n: usize| &members[n % HOSTS]);

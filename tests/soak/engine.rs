@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use atomr_cluster::{ClusterEvent, ClusterEventBus, Member, MemberStatus, SubscriptionHandle};
 use atomr_core::actor::ActorSystem;
-use cluster_quic::atomr::{Cluster, RemoteActors, Removal};
+use cluster_quic::atomr::{Cluster, Entities, RemoteActors, Removal};
 use cluster_quic::foca::{Swim, lan};
 use cluster_quic::group::Group;
 use cluster_quic::{Address, ClusterTransport};
@@ -17,7 +17,7 @@ use crate::MEMBERS;
 use crate::journal::{Entry, Seconds, View};
 use crate::member::Context;
 use crate::operation::{Cause, Failure, Kind, Operation};
-use crate::workload::actors;
+use crate::workload::{actors, entities};
 
 /// How long the first process waits before it founds the cluster.
 pub(crate) const FOUNDING: Seconds = 5.0;
@@ -39,7 +39,13 @@ impl Lease {
 
 pub(crate) enum Engine {
     Swim(Swim),
-    Atomr { cluster: Cluster, lease: Lease, group: Group, _events: SubscriptionHandle },
+    Atomr {
+        cluster: Cluster,
+        lease: Lease,
+        group: Group,
+        accounts: Entities<entities::Message>,
+        _events: SubscriptionHandle,
+    },
 }
 
 /// atomr's `Member` does not say which process it is, so each has its incarnation as its role.
@@ -86,7 +92,9 @@ impl Engine {
         if own == 1 {
             cluster.found();
         }
-        Self::Atomr { cluster, lease, group: Group::watch(node, watched, Vec::clone), _events }
+        let (group, accounts) =
+            (Group::watch(node, watched, Vec::clone), entities::declare(&cluster, cx));
+        Self::Atomr { cluster, lease, group, accounts, _events }
     }
 
     pub(crate) fn group(&self) -> Group {
@@ -96,10 +104,10 @@ impl Engine {
         }
     }
 
-    pub(crate) fn actors(&self) -> Option<&RemoteActors> {
+    pub(crate) fn actors(&self) -> Option<(&RemoteActors, &Entities<entities::Message>)> {
         match self {
             Self::Swim(_) => None,
-            Self::Atomr { cluster, .. } => Some(cluster.actors()),
+            Self::Atomr { cluster, accounts, .. } => Some((cluster.actors(), accounts)),
         }
     }
 
@@ -157,11 +165,12 @@ impl Engine {
         match self {
             Self::Swim(swim) => _ = swim.leave().await,
             Self::Atomr { cluster, lease, .. } => {
-                let takes = lease.heartbeats(4);
+                // Its entities move first, which waits for up to three heartbeats if their owners or the voters are silent.
+                let (takes, limit) = (lease.heartbeats(4), Some(lease.heartbeats(4 + 3)));
                 let operation = cx.operation(Kind::Leave, cx.life.member);
                 let leave =
                     async { cluster.leave().await.map_err(|why| Failure::new(Cause::Wrong, why)) };
-                cx.attempt(Operation { takes, limit: Some(takes), ..operation }, leave).await;
+                cx.attempt(Operation { takes, limit, ..operation }, leave).await;
             }
         }
     }

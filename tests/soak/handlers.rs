@@ -19,7 +19,7 @@ use crate::member::Context;
 use crate::operation::Kind;
 use crate::payload::Request;
 use crate::slow_topic;
-use crate::workload::{actors, calls};
+use crate::workload::{actors, calls, entities};
 
 pub(crate) const TELL: &str = "/user/tell";
 pub(crate) const REPLY: &str = "/user/reply";
@@ -71,6 +71,9 @@ pub(crate) fn serve(node: &ClusterTransport, context: &Arc<Context>) {
     node.on_dead_letter(move |letter| {
         if letter.tell.target_path == slow_topic::SLOW.name() || actors::is_of_ask(&letter) {
             return;
+        }
+        if letter.tell.target_path.starts_with(entities::PATH_PREFIX) {
+            return cx.journal.write(Entry::EntityLetter { to: cx.member_at(letter.to) });
         }
         let typed =
             [TOPIC, BROADCAST].iter().find_map(|topic| topic.decode_dead_letter(&letter)?.ok());

@@ -68,6 +68,11 @@ pub(crate) enum Entry {
         path: Option<String>,
         fails: bool,
     },
+    EntityReplied,
+    /// A message to an entity, or one that this process has returned. It counts for the next flush to this member.
+    EntityLetter {
+        to: usize,
+    },
     DeadLetter {
         id: u64,
         to: usize,

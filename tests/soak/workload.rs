@@ -2,6 +2,7 @@
 
 pub(crate) mod actors;
 pub(crate) mod calls;
+pub(crate) mod entities;
 pub(crate) mod groups;
 mod streams;
 mod tells;
@@ -10,7 +11,7 @@ mod typed_streams;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_quic::atomr::RemoteActors;
+use cluster_quic::atomr::{Entities, RemoteActors};
 use cluster_quic::group::Group;
 use kit::Random;
 use tokio::task::JoinSet;
@@ -51,7 +52,7 @@ pub(crate) fn start(
     cx: &Arc<Context>,
     members: Group,
     replicas: Group,
-    actors: Option<&RemoteActors>,
+    atomr: Option<(&RemoteActors, &Entities<entities::Message>)>,
 ) -> JoinSet<()> {
     let (mut tasks, mut seeds) = (JoinSet::new(), Random::new(cx.life.seed));
     let mut worker = || Worker { cx: Arc::clone(cx), random: Random::new(seeds.next()) };
@@ -81,8 +82,11 @@ pub(crate) fn start(
     tasks.spawn(calls::together(worker()));
     tasks.spawn(groups::run(worker(), members, replicas));
     // Several, so that asks go on while one waits for an absent member.
-    for actors in actors.into_iter().cycle().take(3) {
+    for (actors, _) in atomr.into_iter().cycle().take(3) {
         tasks.spawn(actors::ask(worker(), actors.clone()));
+    }
+    if let Some((_, accounts)) = atomr {
+        tasks.spawn(entities::ask(worker(), accounts.clone()));
     }
     tasks
 }

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::call::{NOT_HANDLED, Visit, escape_json};
 use crate::failure::{Failure, verdict};
+use crate::report::{WIDTH, wrap};
 use crate::target::Target;
 
 #[derive(Debug, Args)]
@@ -76,8 +77,7 @@ pub(crate) fn down(Down { operation, member }: Down) -> Result<(), Failure> {
         |to: &Address| member.in_system(to.system()).map(Request::Down).map_err(Failure::usage);
     operation.run(request, |report| match (report.is_done, &*report.status) {
         (true, _) => {
-            "downed: the member is removed once it has heard of that, or its lease has expired"
-                .into()
+            "downed: it is removed once it has heard of that, or its lease has expired".into()
         }
         (false, "up") => {
             "not downed: no member has this address; see `cluster-quic members`".into()
@@ -100,7 +100,7 @@ pub(crate) fn found(operation: Operation) -> Result<(), Failure> {
 
 fn status(report: &Report) -> String {
     let waits = report.waits_for.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-    escape(&format!("{}{waits}", report.status))
+    wrap(&escape(&format!("{}{waits}", report.status)), WIDTH).join("\n")
 }
 
 impl Operation {
@@ -115,7 +115,8 @@ impl Operation {
             client.set_context(&context).map_err(Failure::usage)?;
             let report = operate(&client, &to, request(&to)?, limit).await.map_err(|error| {
                 let kind = if error == NoReport::Refused { "refused" } else { "no_response" };
-                Failure::Code(NOT_HANDLED, format!("{kind}: {error}"))
+                crate::say(&format!("{kind}: {error}"));
+                Failure::Code(NOT_HANDLED, String::new())
             })?;
             let text = if self.json {
                 escape_json(&to_json(&report).to_string())

@@ -23,6 +23,14 @@ pub(super) fn check(history: &History, excuses: &Excuses, found: &mut Vec<Violat
         long_silence(fault, history, excuses, lease, found);
     }
     oldest(history, excuses, found);
+    let mut entries = history.processes.iter().flat_map(|process| &process.entries);
+    if !entries.any(|(_, entry)| matches!(entry, Entry::EntityReplied)) {
+        found.push(Violation {
+            rule: "no entity has replied",
+            span: 0.0..0.0,
+            text: String::new(),
+        });
+    }
 }
 
 fn operation(process: &Process, kind: Kind) -> Option<Span> {

@@ -7,6 +7,9 @@ use crate::operation::{Cause, Kind, Operation, Outcome};
 /// How late a timer may fire on a runtime that has other work, such as copying megabytes.
 const TIMER_SLACK: Seconds = 0.3;
 
+/// How late the hook for dead letters may run, which has a thread of its own.
+const HOOK_SLACK: Seconds = 1.0;
+
 pub(super) fn check(history: &History, excuses: &Excuses, found: &mut Vec<Violation>) {
     for process in &history.processes {
         for (span, operation) in process.operations() {
@@ -52,6 +55,11 @@ fn broken_rule(
             }
             Cause::Quarantined => (excuses.may_quarantine(pair, &exposed), "quarantined"),
             Cause::Wrong => (false, "wrong result"),
+            Cause::Broken
+                if operation.kind == Kind::Flush && reports_entity(process, operation.to, span) =>
+            {
+                (true, "lost tell")
+            }
             Cause::Broken if is_tell => (excuses.may_lose_tells(pair, &exposed), "lost tell"),
             Cause::Broken => (excuses.may_break(pair, &exposed), "broken"),
             Cause::Unreachable => {
@@ -96,5 +104,23 @@ fn has_removed(
     removed.filter_map(|other| process.removal_of(other)).any(|at| {
         let stalled = excuses.stalled(&[process.life.member], &(span.start..at));
         (span.start..span.end + TIMER_SLACK + stalled).contains(&at)
+    })
+}
+
+/// Whether the flush to `member` in `span` is the first after the loss of a message to an entity. The hook may record that a moment later.
+fn reports_entity(process: &Process, member: usize, span: &Span) -> bool {
+    let is_earlier_flush = |(earlier, it): &(Span, &Operation)| {
+        (it.kind, it.to) == (Kind::Flush, member)
+            && it.outcome != Outcome::Cancelled
+            && earlier.end <= span.start
+    };
+    let since = process
+        .operations()
+        .filter(is_earlier_flush)
+        .last()
+        .map_or(0.0, |(earlier, _)| earlier.start);
+    process.entries.iter().any(|(at, entry)| {
+        matches!(entry, Entry::EntityLetter { to } if *to == member)
+            && (since..span.end + HOOK_SLACK).contains(at)
     })
 }

@@ -1,0 +1,71 @@
+//! Asks to entities, which move with the faults. The generated schedules judge their losses, and this their results and what they leak.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_quic::atomr::{Cluster, Entities, Entity, EntityKind, Instance, ReplyTo};
+use futures_util::future::join_all;
+
+use super::Worker;
+use crate::journal::Entry;
+use crate::member::{Context, IDS};
+
+pub(crate) const PATH_PREFIX: &str = "/entity/";
+
+/// So many that some are idle and stop all the time.
+const KEYS: usize = 40;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// As for an actor's asks.
+const TIMEOUT: Duration = Duration::from_secs(29);
+
+/// The reply is the id and the fencing number.
+pub(crate) type Message = (u64, ReplyTo<(u64, u64)>);
+
+struct Account {
+    cx: Arc<Context>,
+    /// The last id from each process.
+    latest: HashMap<u64, u64>,
+}
+
+impl Entity for Account {
+    type Msg = Message;
+
+    async fn handle(&mut self, instance: &Instance<Self>, (id, reply): Message) {
+        if self.latest.insert(id / IDS, id) >= Some(id) {
+            self.cx
+                .journal
+                .write(Entry::Wrong(format!("{instance:?} got {id} twice or out of order")));
+        }
+        reply.send((id, instance.fence()));
+    }
+}
+
+pub(crate) fn declare(cluster: &Cluster, cx: &Arc<Context>) -> Entities<Message> {
+    let cx = Arc::clone(cx);
+    let start =
+        move |_| std::future::ready(Ok(Account { cx: Arc::clone(&cx), latest: HashMap::new() }));
+    cluster.entities(EntityKind::new("account").idle_timeout(IDLE_TIMEOUT), start).unwrap()
+}
+
+pub(super) async fn ask(mut worker: Worker, accounts: Entities<Message>) {
+    let mut fences = [0; KEYS];
+    loop {
+        worker.rest(0, 200).await;
+        let Worker { cx, random } = &mut worker;
+        let key = random.below(KEYS);
+        let (account, ids) = (accounts.get(key.to_string()).unwrap(), [cx.id(), cx.id()]);
+        let replies = join_all(ids.map(|id| account.ask(|reply| (id, reply), TIMEOUT))).await;
+        for (asked, (id, fence)) in
+            ids.into_iter().zip(replies).filter_map(|(id, reply)| Some((id, reply.ok()?)))
+        {
+            if id != asked || fence < std::mem::replace(&mut fences[key], fence) {
+                cx.journal.write(Entry::Wrong(format!(
+                    "{account:?} replied {id} and {fence} to {asked}"
+                )));
+            }
+            cx.journal.write(Entry::EntityReplied);
+        }
+    }
+}
