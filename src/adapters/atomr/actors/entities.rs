@@ -4,13 +4,15 @@
 //! forwards a message. It returns one that it cannot take, and the sender sends that to the next owner before any later one.
 //!
 //! * `entity` is what an application implements, and `reference` what it sends with.
-//! * On the sending side, each entity has a `route`, and the `router` has all routes.
-//! * On the owner, each entity has a `slot` with its mailbox, and a task that runs its `life`. The `host` has all slots.
+//! * On the sending side, each entity has a `route`, with a `link` to its owner and the messages that are `held`. The `router` has all routes.
+//! * On the owner, each entity has a `slot` with a `delivery` for each message, and a task that runs its `life`. The `host` has all slots.
 
 mod delivery;
 mod entity;
+mod held;
 mod host;
 mod life;
+mod link;
 mod reference;
 mod route;
 mod router;
@@ -176,6 +178,6 @@ impl Region {
     }
 
     fn is_reachable(&self, member: &Address) -> bool {
-        self.0.transport.peer_or_self(member).is_ok_and(|peer| route::is_reachable(&peer))
+        self.0.transport.peer_or_self(member).is_ok_and(|peer| link::is_reachable(&peer))
     }
 }

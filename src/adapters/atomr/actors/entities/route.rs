@@ -15,12 +15,12 @@ use tokio::time::Instant;
 
 use super::super::{ASK_PATH, Inner};
 use super::delivery::Cause;
+use super::held::Held;
+use super::link::{Link, is_reachable, reachable};
 use super::tag::{self, AskTag, Direction, Tag};
-use crate::adapters::atomr::placement::{Key, ProcessId};
+use crate::adapters::atomr::placement::Key;
 use crate::error::{AssociationError, CallError, SendError};
-use crate::node_state::memory::Charge;
 use crate::peer::Peer;
-use crate::peer::outbound::Ticket;
 use crate::peer::outbound::outboxes::Trace;
 use crate::telemetry::event::LostReason;
 use crate::typed::topic::refusal;
@@ -29,39 +29,6 @@ use crate::util::sync::{Mutex, MutexGuard};
 use crate::util::text::{MAX_ERROR_BYTES, escape_truncated};
 use crate::wire::frame::RemoteTellRef;
 use crate::wire::lane::TargetHash;
-
-/// An owner in one epoch.
-pub(super) struct Link {
-    pub(super) owner: ProcessId,
-    pub(super) epoch: u64,
-    pub(super) peer: Peer,
-    /// That of a message which is no ask.
-    pub(super) tag: String,
-    news: Arc<Notify>,
-}
-
-impl Link {
-    pub(super) fn new(owner: ProcessId, epoch: u64, peer: Peer, news: &Arc<Notify>) -> Self {
-        let tag = Tag { owner, epoch, ask: None, direction: Direction::ToOwner }.to_string();
-        Self { owner, epoch, peer, tag, news: Arc::clone(news) }
-    }
-
-    pub(super) fn has_sent(&self, tag: Tag) -> bool {
-        (tag.owner, tag.epoch) == (self.owner, self.epoch)
-    }
-}
-
-/// An owner that is leaving waits for this.
-impl Drop for Link {
-    fn drop(&mut self) {
-        self.news.notify_one();
-    }
-}
-
-/// Routes hold their messages for an owner that is not. If it has crashed, only those that were sent before are in doubt.
-pub(super) fn is_reachable(peer: &Peer) -> bool {
-    peer.0.status().why_unreachable().is_none()
-}
 
 pub(super) struct Route {
     pub(super) path: Arc<str>,
@@ -89,17 +56,6 @@ pub(super) struct State {
     asks: BTreeMap<u64, watch::Sender<Progress>>,
 }
 
-/// A message that waits for an owner.
-pub(super) struct Held {
-    manifest: String,
-    payload: Vec<u8>,
-    ask: Option<AskTag>,
-    since: Instant,
-    memory: Charge,
-    _counted: Arc<()>,
-    _delays_shutdown: watch::Receiver<()>,
-}
-
 /// Where the message of an ask is.
 #[derive(Clone)]
 pub(super) enum Progress {
@@ -116,23 +72,6 @@ enum Wait {
 }
 
 type Loss = (Held, LostReason, CallError);
-
-impl Inner {
-    pub(super) fn hold(&self, manifest: &str, payload: &[u8], ask: Option<AskTag>) -> Held {
-        let bytes =
-            Ticket::of(&RemoteTellRef { target_path: "", manifest, payload, sender_path: None })
-                .bytes;
-        Held {
-            manifest: manifest.into(),
-            payload: payload.into(),
-            ask,
-            since: Instant::now(),
-            memory: self.local_messages.charge(bytes as u64),
-            _counted: Arc::clone(&self.entities.router.held),
-            _delays_shutdown: self.node.local_messages.subscribe(),
-        }
-    }
-}
 
 impl Route {
     pub(super) fn new(path: &str) -> Self {
@@ -485,15 +424,5 @@ impl State {
         (self.link, self.is_closing) = (None, false);
         self.returned.append(&mut self.held);
         self.held = std::mem::take(&mut self.returned);
-    }
-}
-
-async fn reachable(peer: &Peer) {
-    loop {
-        let changed = peer.0.changed.notified();
-        if is_reachable(peer) {
-            return;
-        }
-        changed.await;
     }
 }

@@ -6,7 +6,8 @@ use std::sync::{Arc, Weak};
 use tokio::sync::Notify;
 
 use super::super::Inner;
-use super::route::{Link, Route};
+use super::link::Link;
+use super::route::Route;
 use super::tag::{self, Direction, Tag};
 use crate::adapters::atomr::placement::{Key, Placement, ProcessId};
 use crate::util::sync::{Mutex, RwLock};
