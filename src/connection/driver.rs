@@ -339,8 +339,9 @@ impl<B: Backend> Driver<B> {
     fn report_lost(&mut self, losses: Vec<(u8, Loss)>) {
         // The tells that the peer has returned are older.
         self.return_unhandled();
+        // A lane that has dropped only recalled tells has tickets, but no loss.
+        self.peer.lanes.iter().for_each(|lane| _ = self.peer.redeem_tickets(lane));
         for (n, loss) in &losses {
-            self.peer.redeem_tickets(&self.peer.lanes[usize::from(*n)]);
             let (peer, lane) = (self.peer.address.clone(), Lane::Tell(*n));
             let Loss { frames, bytes, reason, .. } = *loss;
             say!(self.log_of_tells, warn, %lane, frames, bytes, ?reason, "tells lost");

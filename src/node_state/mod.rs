@@ -99,6 +99,8 @@ pub(crate) struct NodeState {
     pub(crate) last_gossip: watch::Sender<()>,
     /// A shutdown also waits for the messages that this node has sent to its own actors. Each has a receiver.
     pub(crate) local_messages: watch::Sender<()>,
+    /// How many messages to entities it has given up during its shutdown. They are in no lane.
+    pub(crate) lost_messages: AtomicU64,
     /// Whether a handler has finished anything since the membership has last looked.
     has_progressed: AtomicBool,
     started: tokio::time::Instant,
@@ -142,6 +144,7 @@ impl NodeState {
             log_of_blocking: Mutex::new(LogLimit::new(1, Duration::from_secs(60))),
             last_gossip: watch::Sender::default(),
             local_messages: watch::Sender::default(),
+            lost_messages: AtomicU64::new(0),
             has_progressed: AtomicBool::new(false),
             started: tokio::time::Instant::now(),
             generators: AtomicU64::new(0),

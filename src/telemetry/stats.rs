@@ -393,7 +393,8 @@ pub struct ShutdownReport {
     /// report is not clean.
     pub interrupted_subscriptions: u64,
     /// How many messages were still in the mailboxes of atomr actors at the deadline. Peers report theirs as lost. Those that
-    /// this node has sent stay in the mailbox, and are reported if the actor stops first.
+    /// this node has sent stay in the mailbox, and are reported if the actor stops first. This also counts its messages to entities that
+    /// no owner has taken.
     pub interrupted_messages: u64,
     /// How long the shutdown took.
     pub took: Duration,

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -110,7 +111,8 @@ impl ClusterTransport {
         let acknowledged = self.0.registry.acknowledged_by_forgotten();
         let mut report = ShutdownReport { acknowledged, took, ..ShutdownReport::default() };
         report.interrupted_subscriptions = self.0.node.subscriptions.interrupted();
-        report.interrupted_messages = self.0.node.local_messages.receiver_count() as u64;
+        report.interrupted_messages = self.0.node.local_messages.receiver_count() as u64
+            + self.0.node.lost_messages.load(Ordering::Relaxed);
         for (peer, before) in peers {
             let tells = peer.stats().tells();
             let (calls, streams) = peer.0.limits_in_use().map_or((0, 0), Limits::interrupted);

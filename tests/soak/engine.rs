@@ -165,8 +165,8 @@ impl Engine {
         match self {
             Self::Swim(swim) => _ = swim.leave().await,
             Self::Atomr { cluster, lease, .. } => {
-                // Its entities move first, which waits for up to three heartbeats if their owners or the voters are silent.
-                let (takes, limit) = (lease.heartbeats(4), Some(lease.heartbeats(4 + 3)));
+                // Its entities move first, and its own messages to a silent owner take up to a lease.
+                let (takes, limit) = (lease.heartbeats(4), Some(lease.heartbeats(4 + 3) + lease.0));
                 let operation = cx.operation(Kind::Leave, cx.life.member);
                 let leave =
                     async { cluster.leave().await.map_err(|why| Failure::new(Cause::Wrong, why)) };

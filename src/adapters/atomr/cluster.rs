@@ -78,8 +78,8 @@ const INBOX_MESSAGES: usize = 256;
 /// [quarantine](crate::Peer::quarantine) its process. A node is a member only once: to join again, start a new
 /// [`ClusterTransport`].
 ///
-/// Clones are handles to the same membership, and keep the node alive. When the last one is dropped, the node leaves at once, so
-/// another member may be the oldest straight away. [`leave`](Self::leave) gives singletons a heartbeat to stop.
+/// Clones are handles to the same membership, and keep the node alive. When the last one is dropped, the node leaves as soon as its
+/// [entities](Self::entities) have moved, so another member may be the oldest straight away. [`leave`](Self::leave) gives singletons a heartbeat to stop.
 #[derive(Clone)]
 #[must_use = "dropping the last handle leaves the cluster"]
 #[doc(alias("membership", "split_brain_resolver"))]
@@ -220,7 +220,8 @@ impl Cluster {
     /// Leaves the cluster, which takes one to four heartbeats (seconds by default). The node stops being
     /// [the oldest](Self::is_oldest) at once, and the others remove it at least a heartbeat later. The node itself goes on running.
     ///
-    /// Its [entities](Self::entities) move first, and this waits for the handlers that they are running. So do not await it in an entity.
+    /// Its [entities](Self::entities) move first, and this waits without a limit for the handlers that they are running. So do not await it
+    /// in an entity. It also waits for up to a lease until this node's own messages to entities are handled.
     ///
     /// Cancelling the wait does not stop the leaving.
     ///

@@ -109,6 +109,8 @@ pub(crate) struct Handover {
     pub(crate) running: BTreeSet<u32>,
     /// Whether the sender's messages of earlier epochs to the receiver are all settled. A host that leaves waits for that.
     pub(crate) is_flushed: bool,
+    /// Hosts that run no entity of another member any more. A response also names others than its sender, which bridges a broken link.
+    pub(crate) cleared: BTreeSet<ProcessId>,
 }
 
 /// What a host knows about the entities that other members may still be running.
@@ -116,6 +118,8 @@ pub(crate) struct Handover {
 pub(crate) struct Claims {
     /// The latest from each member. One of an earlier epoch still names entities that may be running.
     handovers: BTreeMap<ProcessId, Handover>,
+    /// The [`Handover::cleared`] of the present epoch.
+    pub(crate) cleared: BTreeSet<ProcessId>,
     /// For each kind, the hashes of all its owners since the last epoch for which each host has sent a handover. If this member has
     /// outweighed them all for a key, it has owned that key ever since, and need not wait for the others again.
     rivals: BTreeMap<KindId, BTreeSet<u64>>,
@@ -123,6 +127,9 @@ pub(crate) struct Claims {
 
 impl Claims {
     pub(crate) fn on_placement(&mut self, before: &Placement, placement: &Placement) {
+        if placement.epoch != before.epoch {
+            self.cleared.clear();
+        }
         let mut rivals = std::mem::take(&mut self.rivals);
         if placement.host_since == before.host_since {
             for (kind, owners) in placement.own_kinds() {
@@ -149,14 +156,21 @@ impl Claims {
         handover: Handover,
     ) {
         if handover.epoch == placement.epoch {
+            self.cleared.extend(handover.cleared.intersection(&placement.hosts));
             self.handovers.insert(from, handover);
+            for (sender, handover) in &mut self.handovers {
+                if self.cleared.contains(sender) {
+                    handover.running.clear();
+                }
+            }
             self.check_complete(placement);
         }
     }
 
     fn check_complete(&mut self, placement: &Placement) {
         let mut hosts = placement.hosts.iter().filter(|host| Some(**host) != placement.own);
-        if hosts.all(|host| self.present(placement, *host).is_some()) {
+        if hosts.all(|host| self.cleared.contains(host) || self.present(placement, *host).is_some())
+        {
             self.rivals =
                 placement.own_kinds().map(|(kind, owners)| (kind, owners.collect())).collect();
         }
@@ -181,7 +195,9 @@ impl Claims {
     pub(crate) fn awaits(&self, placement: &Placement, member: ProcessId) -> bool {
         let Some(handover) = self.present(placement, member) else {
             return placement.is_leaving()
-                || (placement.host_since.is_some() && placement.hosts.contains(&member));
+                || (placement.host_since.is_some()
+                    && placement.hosts.contains(&member)
+                    && !self.cleared.contains(&member));
         };
         !handover.running.is_empty() || (placement.is_leaving() && !handover.is_flushed)
     }
@@ -216,6 +232,7 @@ mod tests {
             epoch,
             running: running.iter().map(|key| key.digest()).collect(),
             is_flushed: true,
+            cleared: BTreeSet::new(),
         }
     }
 

@@ -75,6 +75,13 @@ enum Probe {
     Panic,
     Pass(EntityRef<Probe>, ReplyTo<u32>),
     Slow(ByteBuf),
+    Unreadable(#[serde(deserialize_with = "panics")] ()),
+    /// Sends 12 MB to itself after a second, and then replies.
+    Flood(ReplyTo<()>),
+}
+
+fn panics<'de, D: serde::Deserializer<'de>>(_: D) -> Result<(), D::Error> {
+    panic!("as the test has asked")
 }
 
 struct Counter {
@@ -85,13 +92,22 @@ struct Counter {
 impl Entity for Counter {
     type Msg = Probe;
 
-    async fn handle(&mut self, _: &Instance<Self>, message: Probe) {
+    async fn handle(&mut self, instance: &Instance<Self>, message: Probe) {
         self.count += 1;
         match message {
             Probe::Count(reply) => reply.send(self.count),
             Probe::Panic => panic!("as the test has asked"),
             Probe::Pass(to, reply) => to.tell(Probe::Count(reply)),
-            Probe::Slow(_) => sleep(10 * MS).await,
+            Probe::Slow(_) | Probe::Unreadable(()) => sleep(10 * MS).await,
+            Probe::Flood(done) => {
+                let (own, message) = (instance.self_ref(), || Probe::Slow(vec![0; 100_000].into()));
+                own.tell(message());
+                sleep(secs(1)).await;
+                for _ in 0..120 {
+                    own.tell_when_ready(message()).await.unwrap();
+                }
+                done.send(());
+            }
         }
     }
 
@@ -242,4 +258,25 @@ async fn a_group_has_the_members_that_are_up() {
     world[2].cluster().leave().await.unwrap();
     world.run(secs(1)).await;
     assert_eq!((all.members(), with_role.members()), (vec![address(0), address(1)], vec![]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_decoder_that_panics_refuses_only_its_message() {
+    let world = two().await;
+    let counter = counters(&world).get("a").unwrap();
+    counter.tell(Probe::Unreadable(()));
+    assert_eq!(counter.ask(Probe::Count, secs(5)).await, Ok(1));
+    assert!(world[0].node.flush(&address(1)).await.is_ok());
+    assert!(world[0].node.flush(&address(0)).await.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_entity_that_floods_itself_during_a_change_stalls_only_once() {
+    let world = two().await;
+    let counter = counters(&world).get("a").unwrap();
+    assert_eq!(counter.ask(Probe::Count, secs(5)).await, Ok(1));
+    let flood = counter.ask(Probe::Flood, secs(8));
+    sleep(100 * MS).await;
+    accounts::declare(&world, 0, "other");
+    assert_eq!(flood.await, Ok(()));
 }

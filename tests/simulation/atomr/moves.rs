@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_quic::atomr::{Entities, EntityRef};
+use cluster_quic::SendError;
+use cluster_quic::atomr::{Entities, EntityKind, EntityRef};
 use cluster_quic::simulation::Link;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
@@ -357,4 +358,104 @@ fn two_owners_crash_while_a_third_leaves() {
 #[ignore = "takes minutes"]
 fn two_of_fifty_owners_crash_while_a_third_leaves() {
     repeat("two_of_fifty", 1, async |seed| two_crash_and_one_leaves(seed, 50).await);
+}
+
+#[test]
+fn order_holds_when_an_entity_with_a_backlog_moves_in_the_second_of_two_changes() {
+    repeat("order_holds", 2, async |seed| {
+        let mut world = formed(seed, 4, Link::new().delay(5 * MS)).await;
+        let all = [0, 1, 2, 3].map(|process| accounts::declare(&world, process, "account"));
+        world.run(secs(2)).await;
+        let to = owned_by(&all[0], 2).await.remove(0);
+        world.processes[0].tasks.spawn(async move {
+            for _ in 0..1000 {
+                to.tell(Job::new(0, 10 * MS));
+                sleep(2 * MS).await;
+            }
+        });
+        world.run(secs(1)).await;
+        accounts::declare(&world, 3, "other");
+        world.run(secs(2)).await;
+        world[2].cluster().leave().await.unwrap();
+        world.run(secs(15)).await;
+        assert_all_handled(&world);
+    });
+}
+
+#[test]
+fn messages_outlast_a_backlog_that_is_longer_than_retention() {
+    repeat("messages_outlast", 2, async |seed| {
+        let (mut world, all) = bank(seed, 3).await;
+        let to = owned_by(&all[0], 2).await.remove(0);
+        to.tell(Job::new(0, secs(70)));
+        to.tell(Job::new(0, Duration::ZERO));
+        world.run(secs(1)).await;
+        // The owner, or another member.
+        let leaver = world[1 + seed as usize].cluster().clone();
+        let later = async {
+            sleep(secs(1)).await;
+            to.tell(Job::new(0, Duration::ZERO));
+        };
+        tokio::join!(leaver.leave(), later).0.unwrap();
+        world.run(secs(70)).await;
+        assert_all_handled(&world);
+    });
+}
+
+#[test]
+fn a_broken_link_between_two_hosts_holds_up_no_move() {
+    repeat("a_broken_link", 1, async |seed| {
+        let (mut world, all) = bank(seed, 5).await;
+        let keys = owned_by(&all[0], 4).await;
+        world.set_partition(&[2], &[3], true);
+        world.run(secs(10)).await;
+        world[4].cluster().leave().await.unwrap();
+        keys.iter().for_each(|to| to.tell(Job::new(0, Duration::ZERO)));
+        world.run(secs(2)).await;
+        assert_all_handled(&world);
+    });
+}
+
+#[test]
+fn a_sender_that_shuts_down_follows_an_owner_that_does_too() {
+    repeat("a_sender_that_shuts_down", 1, async |seed| {
+        let (world, all) = bank(seed, 4).await;
+        let to = all[3].get(owned_by(&all[0], 2).await[0].key()).unwrap();
+        (0..80).for_each(|_| to.tell(Job::new(3, 100 * MS)));
+        let owner = async {
+            sleep(secs(4)).await;
+            world[2].node.shutdown(secs(30)).await
+        };
+        let reports = tokio::join!(world[3].node.shutdown(secs(30)), owner);
+        assert!(reports.0.is_clean() && reports.1.is_clean(), "{reports:?}");
+        assert_all_handled(&world);
+    });
+}
+
+#[test]
+fn a_member_that_is_dropped_hands_its_entities_over() {
+    repeat("a_member_that_is_dropped", 1, async |seed| {
+        let (mut world, all) = bank(seed, 3).await;
+        let to = owned_by(&all[0], 2).await.remove(0);
+        (0..50).for_each(|_| to.tell(Job::new(0, 100 * MS)));
+        world.run(secs(1) + 50 * MS).await;
+        world.forget(2);
+        world.run(secs(6)).await;
+        assert_all_handled(&world);
+    });
+}
+
+#[test]
+fn what_no_owner_will_take_is_refused_or_spoils_the_shutdown() {
+    repeat("what_no_owner", 1, async |seed| {
+        let (mut world, all) = bank(seed, 3).await;
+        world[1].cluster().down(&world[1].address());
+        world.run(secs(1)).await;
+        let refused = all[1].get("a").unwrap().tell_when_ready(Job::new(1, Duration::ZERO)).await;
+        assert!(matches!(refused, Err(SendError::ShuttingDown(_))));
+
+        let homeless = accounts::declare(&world, 0, EntityKind::new("x").role("none"));
+        homeless.get("a").unwrap().tell(Job::new(0, Duration::ZERO));
+        assert_eq!(world[0].node.shutdown(secs(5)).await.interrupted_messages, 1);
+    });
 }

@@ -347,7 +347,8 @@ impl World {
         self.forget(process);
     }
 
-    fn forget(&mut self, process: usize) {
+    /// Drops its `Cluster`.
+    pub(super) fn forget(&mut self, process: usize) {
         let process = &mut self.processes[process];
         process.ended.get_or_insert(Instant::now());
         process.gone.get_or_insert(Instant::now());

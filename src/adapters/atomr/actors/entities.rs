@@ -20,6 +20,7 @@ mod slot;
 mod tag;
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -128,12 +129,19 @@ impl Region {
     pub(crate) fn handovers(&self) -> Vec<(ProcessId, Handover)> {
         let State { host, router, .. } = &self.0.entities;
         let (placement, mut running) = host.running_for_others();
+        let is_cleared = placement.host_since.is_some() && running.is_empty();
         let handover = |to| {
             let running = running.remove(&to).unwrap_or_default();
             let is_flushed = !placement.leaving.contains(&to) || router.is_flushed(to);
-            (to, Handover { epoch: placement.epoch, running, is_flushed })
+            let cleared = placement.own.filter(|_| is_cleared).into_iter().collect();
+            (to, Handover { epoch: placement.epoch, running, is_flushed, cleared })
         };
         placement.others().map(|member| member.process).map(handover).collect()
+    }
+
+    /// Adds what this member has heard from the others to its `handover`.
+    pub(crate) fn relay(&self, handover: &mut Handover) {
+        handover.cleared.extend(self.0.entities.host.cleared(handover.epoch));
     }
 
     pub(crate) fn is_host(&self, member: ProcessId) -> bool {
@@ -155,9 +163,9 @@ impl Region {
         EntityStats { live, moved, buffered: router.buffered() }
     }
 
-    /// Waits until a member that is leaving has no entity left, and no message is on its way to one.
+    /// Waits until a member that is leaving has no entity left, no message is on its way to one, and its own messages are handled.
     ///
-    /// The others have `agreement` to choose the view that moves its entities, and `patience` to settle their messages.
+    /// The others have `agreement` to choose the view that moves its entities, and `patience` to settle messages.
     pub(crate) async fn hand_over(self, agreement: Duration, patience: Duration) {
         let State { host, router, .. } = &self.0.entities;
         let has_moved = async {
@@ -175,6 +183,11 @@ impl Region {
             !placement.is_leaving() || !awaited.any(|member| self.is_reachable(&member.address))
         };
         let _ = timeout(patience, host.until(is_flushed)).await;
+        // Only a member can follow an entity that returns a message. A shutdown has a deadline of its own.
+        let mut settled = pin!(router.settled());
+        if timeout(patience, &mut settled).await.is_err() && !self.0.node.is_running() {
+            settled.await;
+        }
     }
 
     fn is_reachable(&self, member: &Address) -> bool {

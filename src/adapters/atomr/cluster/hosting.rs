@@ -26,7 +26,7 @@ pub(super) struct Hosting {
     region: Region,
     /// The number of the view that the entities have.
     view: Option<u64>,
-    /// The latest handover for each member. Only hosts get it unasked.
+    /// The latest handover for each member.
     sent: BTreeMap<ProcessId, Handover>,
     /// When the news that have come are passed on.
     news_due: Option<Instant>,
@@ -78,14 +78,15 @@ impl Hosting {
         }
     }
 
-    /// Call this before the member begins to leave. It then stays until [`Step::HandedOver`].
-    pub(super) fn hand_over(&mut self, membership: &mut Membership) {
+    /// Lets the member leave, if it has entities to hand over. It then stays until [`Step::HandedOver`].
+    pub(super) fn hand_over(&mut self, now: Time, membership: &mut Membership) {
         if membership.stage == Stage::Member && self.region.is_in_use() {
             let lease = membership.own.lease;
             let agreement = AGREEMENT_HEARTBEATS * lease.heartbeat_interval();
             self.handing_over =
                 Some(Box::pin(self.region.clone().hand_over(agreement, lease.length())));
             membership.is_handing_over = true;
+            membership.leave(now);
         }
     }
 
@@ -101,10 +102,14 @@ impl Hosting {
 
     fn send_handovers(&mut self, membership: &mut Membership, repeats: bool) {
         let mut before = std::mem::take(&mut self.sent);
-        for (to, handover) in self.region.handovers() {
-            let is_request = self.region.awaits(to);
+        let handovers = self.region.handovers();
+        // The link to the awaited member may be broken, so all others are asked too.
+        let asks_all = repeats && handovers.iter().any(|(member, _)| self.region.awaits(*member));
+        for (to, handover) in handovers {
             let is_new = before.remove(&to).as_ref() != Some(&handover);
-            if (is_new && self.region.is_host(to)) || (is_request && (is_new || repeats)) {
+            let is_request = asks_all || (is_new && self.region.awaits(to));
+            let is_wanted = self.region.is_host(to) || !handover.cleared.is_empty();
+            if is_request || (is_new && is_wanted) {
                 membership.send_handover(to, handover.clone(), is_request);
             }
             self.sent.insert(to, handover);
@@ -136,7 +141,9 @@ impl Hosting {
             if is_request
                 && let Some(own) = self.sent.get(&from).filter(|own| own.epoch == handover.epoch)
             {
-                membership.send_handover(from, own.clone(), false);
+                let mut own = own.clone();
+                self.region.relay(&mut own);
+                membership.send_handover(from, own, false);
             }
             self.region.on_handover(from, handover);
         }

@@ -90,7 +90,8 @@ impl Driver {
         let handover = self.transport.node().local_messages.subscribe();
         async move {
             let (_delays, mut shutting_down) = ((last_gossip, handover), pin!(shutting_down));
-            let mut is_shutting_down = false;
+            // Set if the membership ends as soon as the entities have moved.
+            let mut ending = None;
             let mut census = CensusTaker::default();
             let mut ticks = Interval::new(self.membership.own.lease.heartbeat_interval());
             while !self.membership.has_ended() {
@@ -101,12 +102,9 @@ impl Driver {
                 tokio::select! {
                     biased;
                     _ = transport.node().closing() => membership.end(now(), Removal::ShutDown),
-                    () = &mut shutting_down, if !is_shutting_down => {
-                        is_shutting_down = true;
-                        hosting.hand_over(membership);
-                        if membership.is_handing_over {
-                            membership.leave(now());
-                        }
+                    () = &mut shutting_down, if ending != Some(Removal::ShutDown) => {
+                        ending = Some(Removal::ShutDown);
+                        hosting.hand_over(now(), membership);
                     }
                     _ = ticks.tick() => {
                         let census = match membership.stage {
@@ -121,10 +119,10 @@ impl Driver {
                         membership.has_news = true;
                         hosting.on_tick(membership);
                     }
-                    command = commands.recv() => match command {
+                    command = commands.recv(), if ending.is_none() => match command {
                         Some(Command::Leave) => {
                             let is_first = membership.stage == Stage::Member;
-                            hosting.hand_over(membership);
+                            hosting.hand_over(now(), membership);
                             membership.leave(now());
                             if is_first {
                                 ticks.reset();
@@ -135,7 +133,10 @@ impl Driver {
                         #[cfg(feature = "simulation")]
                         Some(Command::Suspend(time)) => tokio::time::sleep(time).await,
                         // The last handle was dropped, and the node may end with it.
-                        None => membership.end(now(), Removal::Left),
+                        None => {
+                            ending = Some(Removal::Left);
+                            hosting.hand_over(now(), membership);
+                        }
                     },
                     step = hosting.next() => match step {
                         Step::News => hosting.on_news(now(), membership),
@@ -149,8 +150,10 @@ impl Driver {
                     Some((from, message)) = admission.next() => self.on_message(&from, message),
                     Some(Gossip { from, message }) = gossip.recv() => self.on_gossip(&from, &message),
                 }
-                if is_shutting_down && !self.membership.is_handing_over {
-                    self.membership.end(self.tenure.clock.now(), Removal::ShutDown);
+                if let Some(removal) = ending
+                    && !self.membership.is_handing_over
+                {
+                    self.membership.end(self.tenure.clock.now(), removal);
                 }
                 self.hosting.follow(&mut self.membership, &self.tenure);
                 if std::mem::take(&mut self.membership.has_news) {

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::super::Inner;
 use super::tag::{Direction, RETURNED, Tag};
@@ -9,6 +10,7 @@ use crate::error::CallError;
 use crate::messaging::sink::Arrival;
 use crate::peer::inbound::deferred::Deferral;
 use crate::peer::outbound::Ticket;
+use crate::util::text::{MAX_ERROR_BYTES, escape_truncated};
 use crate::wire::address::Address;
 use crate::wire::control::Fate;
 use crate::wire::frame::RemoteTellRef;
@@ -16,6 +18,8 @@ use crate::wire::frame::RemoteTellRef;
 pub(super) struct Delivery {
     from: Arc<Address>,
     tag: Tag,
+    /// Counts the messages that have arrived at this node. A late one returns before those in a mailbox, so its sender sorts them by this.
+    arrival: u64,
     pub(super) manifest: Cow<'static, str>,
     pub(super) payload: Vec<u8>,
     /// What it takes of its sender's window, and of this node's memory.
@@ -30,27 +34,22 @@ pub(super) enum Cause<'a> {
     StartFailed(&'a str),
 }
 
-impl Cause<'_> {
-    fn line(self) -> String {
-        match self {
-            Self::Undecodable(text) => format!("d{text}"),
-            Self::StartFailed(text) => format!("s{text}"),
+/// Reads the second line of a returned message: its [arrival](Delivery::arrival), or else why it is lost.
+pub(super) fn parse_return(line: &str) -> Result<u64, CallError> {
+    let text = |text| escape_truncated(text, MAX_ERROR_BYTES);
+    match line.split_once(' ') {
+        Some(("undecodable", cause)) => Err(CallError::QuestionRefused(text(cause))),
+        Some((_, cause)) => {
+            Err(CallError::Refused(format!("the entity cannot start: {}", text(cause))))
         }
-    }
-
-    /// The inverse of [`line`](Self::line), which has to be escaped already.
-    pub(super) fn parse(line: &str) -> Option<CallError> {
-        match line.split_at_checked(1)? {
-            ("d", text) => Some(CallError::QuestionRefused(text.into())),
-            (_, text) => Some(CallError::Refused(format!("the entity cannot start: {text}"))),
-        }
+        None => line.parse().map_err(|_| CallError::NoHandler),
     }
 }
 
 impl Delivery {
     /// `expected` is the usual manifest, which needs no copy.
     pub(super) fn new(
-        arrival: Arrival<'_>,
+        (arrival, count): (Arrival<'_>, &AtomicU64),
         tell: &RemoteTellRef<'_>,
         tag: Tag,
         expected: &'static str,
@@ -60,6 +59,7 @@ impl Delivery {
         Self {
             from: Arc::clone(&peer.memory.address),
             tag,
+            arrival: count.fetch_add(1, Ordering::Relaxed),
             manifest: if tell.manifest == expected {
                 expected.into()
             } else {
@@ -82,8 +82,12 @@ pub(super) fn send_back(
     deliveries: impl IntoIterator<Item = Delivery>,
     cause: Option<Cause<'_>>,
 ) {
-    let cause = cause.map(Cause::line).unwrap_or_default();
-    let send = |Delivery { from, tag, manifest, payload, deferral, .. }| {
+    let send = |Delivery { from, tag, arrival, manifest, payload, deferral, .. }| {
+        let cause = match cause {
+            None => arrival.to_string(),
+            Some(Cause::Undecodable(text)) => format!("undecodable {text}"),
+            Some(Cause::StartFailed(text)) => format!("unstarted {text}"),
+        };
         let lines =
             format!("{manifest}\n{cause}\n{}", Tag { direction: Direction::Returned, ..tag });
         let tell = RemoteTellRef {

@@ -1,6 +1,7 @@
 //! [`Host`]: the entities that this node owns. It takes their messages, and decides when each may start and must stop.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Notify;
@@ -30,6 +31,7 @@ pub(super) struct Host {
     /// This process, and whether it may start a handler now.
     member: OnceLock<(ProcessId, HasLease)>,
     state: RwLock<State>,
+    arrivals: AtomicU64,
     /// Notified after a change of the placement, the claims or the lease, and when the last entity of a closed host is gone.
     pub(super) changed: Notify,
 }
@@ -118,11 +120,22 @@ impl Host {
         }
         // The sender takes back all its messages of an earlier epoch, so it keeps their order whatever this node owns now.
         if !is_for_us || tag.epoch < state.placement.epoch {
-            send_back(actors, path, [Delivery::new(arrival, tell, tag, "")], None);
+            send_back(
+                actors,
+                path,
+                [Delivery::new((arrival, &self.arrivals), tell, tag, "")],
+                None,
+            );
             return Ok(());
         }
         if let Some(slot) = state.slots.get(path) {
-            return enqueue(slot, &state.kinds[&slot.key.kind], arrival, tell, tag);
+            return enqueue(
+                slot,
+                &state.kinds[&slot.key.kind],
+                (arrival, &self.arrivals),
+                tell,
+                tag,
+            );
         }
         drop(state);
         let valid = tag::split(path).filter(|(name, key)| entity::path(name, key).is_ok());
@@ -134,7 +147,7 @@ impl Host {
         }
         let kind = state.kinds.get(&key.kind).filter(|_| state.placement.owns(key)).cloned();
         let kind = kind.ok_or_else(|| undecodable("this member does not own the entity".into()))?;
-        enqueue(&state.slot(actors, &kind, path, key), &kind, arrival, tell, tag)
+        enqueue(&state.slot(actors, &kind, path, key), &kind, (arrival, &self.arrivals), tell, tag)
     }
 
     /// Waits until an instance may start in `slot`, and returns its fencing number. Removes the slot instead if it has no message,
@@ -211,6 +224,12 @@ impl Host {
         drop(state);
         drop(kinds);
         self.changed.notify_waiters();
+    }
+
+    /// The other hosts that are known to run no entity of another member in `epoch`.
+    pub(super) fn cleared(&self, epoch: u64) -> BTreeSet<ProcessId> {
+        let state = self.state.read();
+        if epoch == state.placement.epoch { state.claims.cleared.clone() } else { BTreeSet::new() }
     }
 
     /// The present placement, and the digests of each other member's entities that still run here.
@@ -293,11 +312,11 @@ fn sorted<'a>(slots: impl Iterator<Item = &'a Arc<Slot>>) -> Vec<&'a Arc<Slot>> 
 fn enqueue(
     slot: &Arc<Slot>,
     kind: &Kind,
-    arrival: Arrival<'_>,
+    arrival: (Arrival<'_>, &AtomicU64),
     tell: &RemoteTellRef<'_>,
     tag: Tag,
 ) -> Result<(), Undelivered> {
-    let (bytes, holder) = (Ticket::of(tell).bytes, &arrival.peer.memory.mailboxes);
+    let (bytes, holder) = (Ticket::of(tell).bytes, &arrival.0.peer.memory.mailboxes);
     if has_memory(bytes, holder, || slot.bytes()) {
         slot.push(Delivery::new(arrival, tell, tag, kind.manifest));
         return Ok(());

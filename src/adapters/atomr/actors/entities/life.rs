@@ -3,7 +3,7 @@
 use std::any::{Any, type_name};
 use std::marker::PhantomData;
 use std::mem::DropGuard;
-use std::panic::AssertUnwindSafe;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -165,7 +165,8 @@ async fn handle<E: Entity>(
     let Instance { actors, slot, .. } = instance;
     let (expected, got) = (type_name::<E::Msg>(), &*delivery.manifest);
     let decoded = match compare_types(expected, got) {
-        Some(sender) => actors.decode(sender, &delivery.payload),
+        Some(sender) => catch_unwind(AssertUnwindSafe(|| actors.decode(sender, &delivery.payload)))
+            .unwrap_or_else(|_| Err("the decoder has panicked".into())),
         None => Err(format!("the entity expects `{expected}`, but received `{got}`")),
     };
     let message = match decoded {

@@ -132,32 +132,45 @@ impl<M: Serialize + Send + 'static> EntityRef<M> {
     /// does. Cancel-safe: if you drop the future before it completes, the message was not sent.
     ///
     /// # Errors
-    /// Those of `ActorHandle::tell_when_ready`. All of them hand the message back.
+    /// Those of `ActorHandle::tell_when_ready`, and [`ShuttingDown`](SendError::ShuttingDown) if this node is no member any more. All of them hand the message back.
     pub async fn tell_when_ready(&self, message: M) -> Result<(), SendError<M>> {
         let payload = match encode(&message) {
             Ok(payload) => payload,
             Err(error) => return Err(refusal(Refused::Frame(error), message)),
         };
-        let (Self { actors, route, .. }, mut has_stalled) = (self, false);
+        let Self { actors, route, .. } = self;
+        let is_actor = || task::try_id().is_some_and(|id| actors.node.actor_tasks.may_have(id));
+        let mut has_waited = false;
         loop {
             let changed = route.changed.notified();
             let link = {
                 let mut state = route.lock();
                 let link = route.open_link(actors, &mut state).cloned();
-                let has_room = state.held_bytes < local_window(&actors.node)
-                    && actors.local_messages.has_room(payload.len() as u64);
-                if link.is_none() && (has_room || has_stalled || actors.local_messages.held() == 0)
-                {
-                    route.hold(actors, &mut state, actors.hold(type_name::<M>(), &payload, None));
-                    break;
+                if link.is_none() {
+                    if route.is_hopeless(actors, &state) {
+                        return Err(SendError::ShuttingDown(message));
+                    }
+                    // The handler for which the route waits may be waiting for this actor.
+                    state.is_stalled |= has_waited && is_actor();
+                    let may_overfill = state.is_stalled
+                        && is_actor()
+                        && (has_waited || !actors.node.memory.is_under_pressure());
+                    let memory = &actors.local_messages;
+                    let has_memory = memory.held() == 0 || memory.has_room(payload.len() as u64);
+                    if may_overfill || (has_memory && state.held_bytes < local_window(&actors.node))
+                    {
+                        route.hold(
+                            actors,
+                            &mut state,
+                            actors.hold(type_name::<M>(), &payload, None),
+                        );
+                        break;
+                    }
                 }
                 link
             };
             let Some(link) = link else {
-                // The handler for which the route waits may be waiting for this actor.
-                let is_actor =
-                    task::try_id().is_some_and(|id| actors.node.actor_tasks.may_have(id));
-                has_stalled = timeout(GRACE, changed).await.is_err() && is_actor;
+                has_waited = timeout(GRACE, changed).await.is_err();
                 continue;
             };
             tokio::select! {

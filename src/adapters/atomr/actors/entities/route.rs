@@ -5,16 +5,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::pending;
-use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use futures_util::future::select;
 use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::super::{ASK_PATH, Inner};
-use super::delivery::Cause;
+use super::delivery::parse_return;
 use super::held::Held;
 use super::link::{Link, is_reachable, reachable};
 use super::tag::{self, AskTag, Direction, Tag};
@@ -26,7 +25,7 @@ use crate::telemetry::event::LostReason;
 use crate::typed::topic::refusal;
 use crate::util::standby::time::wait_until;
 use crate::util::sync::{Mutex, MutexGuard};
-use crate::util::text::{MAX_ERROR_BYTES, escape_truncated};
+use crate::util::tasks::has_passed;
 use crate::wire::frame::RemoteTellRef;
 use crate::wire::lane::TargetHash;
 
@@ -47,10 +46,14 @@ pub(super) struct State {
     is_closing: bool,
     /// An owner has returned a message of the epoch before this one.
     min_epoch: u64,
-    /// What the closing link has returned. It is older than all that is `held`.
-    returned: VecDeque<Held>,
+    /// What the closing link has returned, in the order of its arrival there. It is older than all that is `held`.
+    returned: BTreeMap<u64, Held>,
     held: VecDeque<Held>,
     pub(super) held_bytes: usize,
+    /// Since when the entity has had no reachable owner. Held messages expire only then.
+    orphaned_since: Option<Instant>,
+    /// Whether an actor has waited in vain for room among the held messages.
+    pub(super) is_stalled: bool,
     has_task: bool,
     /// The asks that wait for their reply, by their number.
     asks: BTreeMap<u64, watch::Sender<Progress>>,
@@ -94,20 +97,41 @@ impl Route {
         !state.has_task && state.link.as_ref().is_none_or(|link| self.unsettled(link).is_none())
     }
 
-    /// Waits until it [is idle](Self::is_idle). Cancel-safe.
-    pub(super) async fn idle(&self) {
+    /// Waits until the messages so far are handled or lost, even if further ones follow all the time.
+    pub(super) async fn settled(&self) {
         loop {
             let changed = self.changed.notified();
-            let (has_task, unsettled) = {
+            let (has_task, link) = {
                 let state = self.lock();
-                (state.has_task, state.link.as_ref().and_then(|link| self.unsettled(link)))
+                (state.has_task, state.link.clone())
             };
-            match unsettled {
-                Some(settled) => _ = select(pin!(settled), pin!(changed)).await,
-                None if has_task => changed.await,
-                None => return,
+            if has_task {
+                changed.await;
+                continue;
+            }
+            let Some(link) = link else { return };
+            let idle = async {
+                while let Some(settled) = self.unsettled(&link) {
+                    settled.await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = changed => continue,
+                () = idle => {}
+                _ = link.peer.settled() => {}
+            }
+            if !self.lock().has_task {
+                return;
             }
         }
+    }
+
+    /// Whether no owner will ever take a message, because this node is no member any more.
+    pub(super) fn is_hopeless(&self, actors: &Inner, state: &State) -> bool {
+        let map = actors.entities.router.map.read();
+        let has_owner = map.link(self.key).is_some_and(|link| link.epoch >= state.min_epoch);
+        actors.node.is_closing() || (map.is_final && !has_owner)
     }
 
     /// The link for the next message. `None` if that has to be held.
@@ -258,21 +282,22 @@ impl Route {
     ) {
         let mut lines = tell.sender_path.unwrap_or_default().split('\n');
         let held = actors.hold(lines.next().unwrap_or_default(), tell.payload, tag.ask);
-        let cause =
-            lines.next().and_then(|line| Cause::parse(&escape_truncated(line, MAX_ERROR_BYTES)));
         let mut state = self.lock();
-        if cause.is_none() && state.link.as_ref().is_some_and(|link| link.has_sent(tag)) {
-            state.min_epoch = tag.epoch + 1;
-            self.close(actors, &mut state);
-            state.count(&held);
-            state.returned.push_back(held);
-            return self.ensure_task(actors, &mut state);
-        }
+        let cause = match parse_return(lines.next().unwrap_or_default()) {
+            Ok(arrival) if state.link.as_ref().is_some_and(|link| link.has_sent(tag)) => {
+                state.min_epoch = tag.epoch + 1;
+                self.close(actors, &mut state);
+                state.count(&held);
+                state.returned.insert(arrival, held);
+                return self.ensure_task(actors, &mut state);
+            }
+            // The route has given up on that owner, so later messages have overtaken this one.
+            Ok(_) => {
+                CallError::Refused("the entity has moved while its owner was unreachable".into())
+            }
+            Err(cause) => cause,
+        };
         drop(state);
-        // If the route has given up on that owner, later messages have overtaken this one.
-        let cause = cause.unwrap_or_else(|| {
-            CallError::Refused("the entity has moved while its owner was unreachable".into())
-        });
         self.report(actors, [(held, LostReason::HandlerFailed, cause)]);
     }
 
@@ -330,34 +355,34 @@ impl Route {
             state.has_task = false;
             return None;
         };
-        let (retention, is_closing) = (actors.node.config.retention, actors.node.is_closing());
-        let map = actors.entities.router.map.read();
-        let is_hopeless = is_closing
-            || (map.is_final && map.link(self.key).is_none_or(|link| link.epoch < state.min_epoch));
-        let reason = if is_closing { LostReason::ShutDown } else { LostReason::Expired };
-        let mut expiry = None;
-        for queue in [&mut state.returned, &mut state.held] {
-            while let Some(held) =
-                queue.pop_front_if(|held| is_hopeless || held.since.elapsed() >= retention)
-            {
-                state.held_bytes -= held.memory.bytes() as usize;
-                let cause = if is_hopeless {
-                    CallError::ShuttingDown
-                } else {
-                    CallError::NotConnected(None)
-                };
-                losses.push((held, reason, cause));
-            }
-            let next = queue.front().and_then(|held| held.since.checked_add(retention));
-            expiry = expiry.into_iter().chain(next).min();
+        if self.is_hopeless(actors, state) {
+            let reason =
+                if actors.node.is_running() { LostReason::Expired } else { LostReason::ShutDown };
+            let all = std::mem::take(&mut state.returned)
+                .into_values()
+                .chain(std::mem::take(&mut state.held));
+            losses.extend(all.map(|held| (held, reason, CallError::ShuttingDown)));
+            (state.held_bytes, state.has_task) = (0, false);
+            return None;
         }
-        state.has_task = !is_hopeless && (state.is_closing || !state.held.is_empty());
-        state.has_task.then_some((wait, expiry))
+        // A slow entity is no reason to give up, and the transport gives up on an owner that is away.
+        if matches!(wait, Wait::Settlement(_)) {
+            state.orphaned_since = None;
+            return Some((wait, None));
+        }
+        let since = *state.orphaned_since.get_or_insert_with(Instant::now);
+        let expiry = |held: &Held| held.since.max(since).checked_add(actors.node.config.retention);
+        while let Some(held) = state.held.pop_front_if(|held| has_passed(expiry(held))) {
+            state.held_bytes -= held.memory.bytes() as usize;
+            losses.push((held, LostReason::Expired, CallError::NotConnected(None)));
+        }
+        state.has_task = !state.held.is_empty();
+        Some((wait, expiry(state.held.front()?)))
     }
 
     fn send_held(&self, actors: &Inner, state: &mut State, losses: &mut Vec<Loss>) {
         let now_millis = actors.node.uptime().as_millis();
-        state.held_bytes = 0;
+        (state.held_bytes, state.orphaned_since, state.is_stalled) = (0, None, false);
         for held in std::mem::take(&mut state.held) {
             let sent = match held.ask {
                 Some(ask) if u128::from(ask.deadline_millis) <= now_millis => {
@@ -374,6 +399,9 @@ impl Route {
     /// Call this without the route's lock, because it may run the application's hook.
     fn report(&self, actors: &Inner, losses: impl IntoIterator<Item = Loss>) {
         for (held, reason, cause) in losses {
+            if !actors.node.is_running() {
+                actors.node.lost_messages.fetch_add(1, Ordering::Relaxed);
+            }
             self.lock().note(held.ask, Progress::Lost(cause.clone()));
             let entity = actors.remote(&actors.own, &self.path);
             let sender_path = held.ask.map(|_| ASK_PATH);
@@ -422,7 +450,8 @@ impl State {
 
     fn end_link(&mut self) {
         (self.link, self.is_closing) = (None, false);
-        self.returned.append(&mut self.held);
-        self.held = std::mem::take(&mut self.returned);
+        for returned in std::mem::take(&mut self.returned).into_values().rev() {
+            self.held.push_front(returned);
+        }
     }
 }

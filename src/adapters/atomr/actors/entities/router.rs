@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
+use futures_util::future::join_all;
 use tokio::sync::Notify;
 
 use super::super::Inner;
@@ -143,11 +144,10 @@ impl Router {
         self.past.lock().iter().all(|link| link.upgrade().is_none_or(|link| link.owner != owner))
     }
 
-    /// Waits until each route has been idle once.
+    /// Waits until the messages so far are handled or lost.
     pub(super) async fn settled(&self) {
-        for route in self.routes() {
-            route.idle().await;
-        }
+        let routes = self.routes();
+        join_all(routes.iter().filter(|route| !route.is_idle()).map(|route| route.settled())).await;
     }
 
     pub(super) fn on_returned(&self, actors: &Inner, tell: &RemoteTellRef<'_>, tag: Tag) {

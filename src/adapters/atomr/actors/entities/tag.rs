@@ -8,7 +8,7 @@ use crate::wire::frame::RemoteTellRef;
 /// An entity's path is this, the name of its kind, a slash and its key.
 pub(super) const PATH_PREFIX: &str = "/entity/";
 
-/// The manifest of a message that is returned. Its own manifest, and the cause if there is one, are lines before its tag.
+/// The manifest of a message that is returned. Its own manifest and the cause are lines before its tag.
 pub(super) const RETURNED: &str = "atomr/returned";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -27,7 +27,7 @@ fn specification_has_each_message() {
         acceptor: Acceptor::default(),
         silences: Silences::new(),
     };
-    let handover = Handover { epoch: 2, running: [7].into(), is_flushed: true };
+    let handover = Handover { epoch: 2, running: [7].into(), is_flushed: true, cleared: [].into() };
     let vectors = [
         ("Ping, Seek", ping(Intent::Seek(Box::new(seeker)))),
         ("Ping, Stay", ping(Intent::Stay)),
