@@ -79,7 +79,8 @@ const INBOX_MESSAGES: usize = 256;
 /// [`ClusterTransport`].
 ///
 /// Clones are handles to the same membership, and keep the node alive. When the last one is dropped, the node leaves as soon as its
-/// [entities](Self::entities) have moved, so another member may be the oldest straight away. [`leave`](Self::leave) gives singletons a heartbeat to stop.
+/// [entities](Self::entities) have moved, so another member may be the oldest straight away. [`leave`](Self::leave) gives the
+/// oldest member a heartbeat to stop its work.
 #[derive(Clone)]
 #[must_use = "dropping the last handle leaves the cluster"]
 #[doc(alias("membership", "split_brain_resolver"))]

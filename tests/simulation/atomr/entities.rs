@@ -261,6 +261,23 @@ async fn a_group_has_the_members_that_are_up() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_last_host_does_not_wait_for_messages_that_nobody_can_take() {
+    struct Farewell;
+    impl Entity for Farewell {
+        type Msg = ();
+        async fn handle(&mut self, _: &Instance<Self>, (): ()) {}
+        async fn post_stop(&mut self, instance: &Instance<Self>) {
+            instance.self_ref().tell(());
+        }
+    }
+    let world = formed(1, 1, Link::new()).await;
+    world[0].cluster().singleton("one", async |_| Ok(Farewell)).unwrap();
+    sleep(secs(1)).await;
+    let report = world[0].node.shutdown(secs(30)).await;
+    assert!(report.took < secs(1) && report.interrupted_messages == 1, "{report:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_decoder_that_panics_refuses_only_its_message() {
     let world = two().await;
     let counter = counters(&world).get("a").unwrap();

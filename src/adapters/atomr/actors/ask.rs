@@ -141,7 +141,8 @@ impl<'de, R> Deserialize<'de> for ReplyTo<R> {
     }
 }
 
-/// The future of [`ActorHandle::ask`] and [`EntityRef::ask`](super::EntityRef::ask). Dropping it abandons the reply, but does not take the message back.
+/// The future of [`ActorHandle::ask`] and [`EntityRef::ask`](super::EntityRef::ask). Dropping it abandons the reply, but does not
+/// take the message back.
 #[must_use = "the message is sent, but nobody gets the reply"]
 pub struct Ask<R>(BoxFuture<'static, Result<R, CallError>>);
 

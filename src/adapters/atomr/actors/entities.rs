@@ -176,6 +176,7 @@ impl Region {
         };
         let _ = timeout(agreement, has_moved).await;
         host.close();
+        router.changed.notify_waiters();
         host.until(|| host.is_empty()).await;
         let is_flushed = || {
             let placement = host.placement();

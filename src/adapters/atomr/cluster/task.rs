@@ -119,7 +119,7 @@ impl Driver {
                         membership.has_news = true;
                         hosting.on_tick(membership);
                     }
-                    command = commands.recv(), if ending.is_none() => match command {
+                    command = commands.recv(), if ending.is_none() || !commands.is_closed() => match command {
                         Some(Command::Leave) => {
                             let is_first = membership.stage == Stage::Member;
                             hosting.hand_over(now(), membership);
@@ -134,7 +134,7 @@ impl Driver {
                         Some(Command::Suspend(time)) => tokio::time::sleep(time).await,
                         // The last handle was dropped, and the node may end with it.
                         None => {
-                            ending = Some(Removal::Left);
+                            ending.get_or_insert(Removal::Left);
                             hosting.hand_over(now(), membership);
                         }
                     },

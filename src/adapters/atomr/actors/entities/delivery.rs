@@ -19,7 +19,7 @@ pub(super) struct Delivery {
     from: Arc<Address>,
     tag: Tag,
     /// Counts the messages that have arrived at this node. A late one returns before those in a mailbox, so its sender sorts them by this.
-    arrival: u64,
+    pub(super) arrival: u64,
     pub(super) manifest: Cow<'static, str>,
     pub(super) payload: Vec<u8>,
     /// What it takes of its sender's window, and of this node's memory.

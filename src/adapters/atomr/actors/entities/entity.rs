@@ -70,8 +70,8 @@ impl<E> Instance<E> {
     }
 
     /// The fencing number. It is greater than that of each earlier instance of this key, for as long as the cluster lives. Let your store
-    /// remember the greatest that it has seen for the key, also in a read, and refuse a write with a lower one. That stops an instance whose process was
-    /// paused in the middle of a handler.
+    /// remember the greatest that it has seen for the key, also in a read, and refuse a write with a lower one. That stops an instance
+    /// whose process was paused in the middle of a handler.
     #[doc(alias("fencing_token", "epoch"))]
     pub fn fence(&self) -> u64 {
         self.fence

@@ -113,19 +113,19 @@ impl Host {
     ) -> Result<(), Undelivered> {
         let path = tell.target_path;
         let state = self.state.read();
-        let is_for_us =
-            self.member.get().is_some_and(|(own, _)| *own == tag.owner) && !state.is_closed;
+        let is_own = self.member.get().is_some_and(|(own, _)| *own == tag.owner);
+        let is_for_us = is_own && !state.is_closed;
         if is_for_us && tag.epoch > state.placement.epoch {
             return Err(Undelivered(Obstacle::NotYet(epoch_reached(actors, tag.epoch))));
         }
         // The sender takes back all its messages of an earlier epoch, so it keeps their order whatever this node owns now.
         if !is_for_us || tag.epoch < state.placement.epoch {
-            send_back(
-                actors,
-                path,
-                [Delivery::new((arrival, &self.arrivals), tell, tag, "")],
-                None,
-            );
+            let mut delivery = Delivery::new((arrival, &self.arrivals), tell, tag, "");
+            // What was meant for an earlier process is newer than all that the earlier one has returned.
+            if !is_own {
+                delivery.arrival = u64::MAX;
+            }
+            send_back(actors, path, [delivery], None);
             return Ok(());
         }
         if let Some(slot) = state.slots.get(path) {

@@ -15,7 +15,7 @@ use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::sync::watch;
 use tokio::task;
-use tokio::time::{sleep_until, timeout};
+use tokio::time::{sleep, sleep_until};
 
 use super::super::ask::{Ask, Pending, ReplyTo};
 use super::super::handle::receiver;
@@ -132,7 +132,8 @@ impl<M: Serialize + Send + 'static> EntityRef<M> {
     /// does. Cancel-safe: if you drop the future before it completes, the message was not sent.
     ///
     /// # Errors
-    /// Those of `ActorHandle::tell_when_ready`, and [`ShuttingDown`](SendError::ShuttingDown) if this node is no member any more. All of them hand the message back.
+    /// Those of `ActorHandle::tell_when_ready`, and [`ShuttingDown`](SendError::ShuttingDown) if this node is no member any more
+    /// and knows no owner. All of them hand the message back.
     pub async fn tell_when_ready(&self, message: M) -> Result<(), SendError<M>> {
         let payload = match encode(&message) {
             Ok(payload) => payload,
@@ -140,9 +141,13 @@ impl<M: Serialize + Send + 'static> EntityRef<M> {
         };
         let Self { actors, route, .. } = self;
         let is_actor = || task::try_id().is_some_and(|id| actors.node.actor_tasks.may_have(id));
+        let (memory, bytes) = (&actors.local_messages, payload.len() as u64);
+        let has_memory = || memory.held() == 0 || memory.has_room(bytes);
         let mut has_waited = false;
         loop {
-            let changed = route.changed.notified();
+            let (changed, placed) =
+                (route.changed.notified(), actors.entities.router.changed.notified());
+            let mut lacks_memory = false;
             let link = {
                 let mut state = route.lock();
                 let link = route.open_link(actors, &mut state).cloned();
@@ -155,9 +160,9 @@ impl<M: Serialize + Send + 'static> EntityRef<M> {
                     let may_overfill = state.is_stalled
                         && is_actor()
                         && (has_waited || !actors.node.memory.is_under_pressure());
-                    let memory = &actors.local_messages;
-                    let has_memory = memory.held() == 0 || memory.has_room(payload.len() as u64);
-                    if may_overfill || (has_memory && state.held_bytes < local_window(&actors.node))
+                    lacks_memory = !has_memory();
+                    if may_overfill
+                        || (!lacks_memory && state.held_bytes < local_window(&actors.node))
                     {
                         route.hold(
                             actors,
@@ -170,7 +175,13 @@ impl<M: Serialize + Send + 'static> EntityRef<M> {
                 link
             };
             let Some(link) = link else {
-                has_waited = timeout(GRACE, changed).await.is_err();
+                has_waited = tokio::select! {
+                    biased;
+                    () = changed => false,
+                    () = placed => false,
+                    () = memory.wait_for(bytes, || has_memory().then_some(())), if lacks_memory => false,
+                    () = sleep(GRACE) => true,
+                };
                 continue;
             };
             tokio::select! {
@@ -207,7 +218,7 @@ impl<M: Serialize + Send + 'static> EntityRef<M> {
     /// | [`Refused`](CallError::Refused) | The entity cannot start, or an interceptor has refused the message. |
     /// | [`Unreachable`](CallError::Unreachable) | The owner has got the message, and has then lost its entities. |
     /// | [`NotConnected`](CallError::NotConnected), [`Expired`](CallError::Expired) | The entity has had no reachable owner in time. |
-    /// | [`ShuttingDown`](CallError::ShuttingDown) | This node is no member any more. |
+    /// | [`ShuttingDown`](CallError::ShuttingDown) | This node is no member any more, and knows no owner. |
     pub fn ask<R>(&self, message: impl FnOnce(ReplyTo<R>) -> M, timeout: Duration) -> Ask<R>
     where
         R: DeserializeOwned + Send + 'static,

@@ -47,7 +47,7 @@ pub(super) struct State {
     /// An owner has returned a message of the epoch before this one.
     min_epoch: u64,
     /// What the closing link has returned, in the order of its arrival there. It is older than all that is `held`.
-    returned: BTreeMap<u64, Held>,
+    returned: BTreeMap<(u64, usize), Held>,
     held: VecDeque<Held>,
     pub(super) held_bytes: usize,
     /// Since when the entity has had no reachable owner. Held messages expire only then.
@@ -106,6 +106,7 @@ impl Route {
                 (state.has_task, state.link.clone())
             };
             if has_task {
+                drop(link);
                 changed.await;
                 continue;
             }
@@ -127,11 +128,13 @@ impl Route {
         }
     }
 
-    /// Whether no owner will ever take a message, because this node is no member any more.
+    /// Whether no owner will ever take a message, because this node is no member any more, or leaves with the last hosts.
     pub(super) fn is_hopeless(&self, actors: &Inner, state: &State) -> bool {
+        let is_leaving = actors.entities.host.is_closed();
         let map = actors.entities.router.map.read();
+        let is_last = map.is_final || (is_leaving && map.has_last_owner(self.key));
         let has_owner = map.link(self.key).is_some_and(|link| link.epoch >= state.min_epoch);
-        actors.node.is_closing() || (map.is_final && !has_owner)
+        actors.node.is_closing() || (is_last && !has_owner)
     }
 
     /// The link for the next message. `None` if that has to be held.
@@ -288,7 +291,8 @@ impl Route {
                 state.min_epoch = tag.epoch + 1;
                 self.close(actors, &mut state);
                 state.count(&held);
-                state.returned.insert(arrival, held);
+                let order = (arrival, state.returned.len());
+                state.returned.insert(order, held);
                 return self.ensure_task(actors, &mut state);
             }
             // The route has given up on that owner, so later messages have overtaken this one.

@@ -19,7 +19,7 @@ pub(super) struct Router {
     /// Those that have a reference or messages, and some that had.
     routes: Mutex<foldhash::HashMap<Arc<str>, Arc<Route>>>,
     pub(super) map: RwLock<Map>,
-    /// Notified after the map has changed.
+    /// Notified after the map has changed, and when the host closes.
     pub(super) changed: Notify,
     /// The links of earlier epochs, which live while a route still waits for its messages there.
     past: Mutex<Vec<Weak<Link>>>,
@@ -39,6 +39,13 @@ pub(super) struct Map {
 impl Map {
     pub(super) fn link(&self, key: Key) -> Option<&Arc<Link>> {
         self.links.get(&self.placement.owner(key)?.process)
+    }
+
+    /// Whether the owner of `key` is leaving, so that no other member could take the key.
+    pub(super) fn has_last_owner(&self, key: Key) -> bool {
+        self.placement
+            .owner(key)
+            .is_some_and(|owner| self.placement.leaving.contains(&owner.process))
     }
 }
 

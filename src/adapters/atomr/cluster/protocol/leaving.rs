@@ -68,7 +68,7 @@ impl Membership {
     /// The application has made no progress for a whole lease. That ends a member whose singletons another one could take over,
     /// unless its fate is left to an operator.
     pub(crate) fn on_application_stopped(&mut self, now: Time) {
-        if self.stage == Stage::Member
+        if (self.stage == Stage::Member || self.is_handing_over)
             && self.seats().len() > 1
             && self.voters.weigh(|voter| voter != self.own.id) != Verdict::Undecided
         {
