@@ -344,7 +344,8 @@ async fn two_crash_and_one_leaves(seed: u64, size: usize) {
     world.shut_down(third).await;
     world.run(secs(8)).await;
     accounts::stop_sending();
-    world.run(secs(22)).await;
+    // Fifty senders overload the accounts, which then have to catch up.
+    world.run(secs(22 + size as u64)).await;
     accounts::check(&world);
     accounts::check_all_are_served(&world).await;
 }
