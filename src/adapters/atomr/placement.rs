@@ -122,7 +122,7 @@ pub(crate) struct Claims {
     pub(crate) cleared: BTreeSet<ProcessId>,
     /// For each kind, the hashes of all its owners since the last epoch for which each host has sent a handover. If this member has
     /// outweighed them all for a key, it has owned that key ever since, and need not wait for the others again.
-    rivals: BTreeMap<KindId, BTreeSet<u64>>,
+    past_owners: BTreeMap<KindId, BTreeSet<u64>>,
 }
 
 impl Claims {
@@ -130,12 +130,12 @@ impl Claims {
         if placement.epoch != before.epoch {
             self.cleared.clear();
         }
-        let mut rivals = std::mem::take(&mut self.rivals);
+        let mut past_owners = std::mem::take(&mut self.past_owners);
         if placement.host_since == before.host_since {
             for (kind, owners) in placement.own_kinds() {
-                if let Some(mut known) = rivals.remove(&kind) {
+                if let Some(mut known) = past_owners.remove(&kind) {
                     known.extend(owners);
-                    self.rivals.insert(kind, known);
+                    self.past_owners.insert(kind, known);
                 }
             }
         }
@@ -171,7 +171,7 @@ impl Claims {
         let mut hosts = placement.hosts.iter().filter(|host| Some(**host) != placement.own);
         if hosts.all(|host| self.cleared.contains(host) || self.present(placement, *host).is_some())
         {
-            self.rivals =
+            self.past_owners =
                 placement.own_kinds().map(|(kind, owners)| (kind, owners.collect())).collect();
         }
     }
@@ -182,12 +182,14 @@ impl Claims {
 
     /// Whether this member owns `key`, and no other one can be running it.
     pub(crate) fn may_start(&self, placement: &Placement, key: Key) -> bool {
-        let (Some(owner), Some(rivals)) = (placement.owner(key), self.rivals.get(&key.kind)) else {
+        let (Some(owner), Some(past_owners)) =
+            (placement.owner(key), self.past_owners.get(&key.kind))
+        else {
             return false;
         };
         let own_weight = weight(key.hash, owner.hash);
         Some(owner.process) == placement.own
-            && rivals.iter().all(|rival| weight(key.hash, *rival) <= own_weight)
+            && past_owners.iter().all(|past| weight(key.hash, *past) <= own_weight)
             && self.handovers.values().all(|handover| !handover.running.contains(&key.digest()))
     }
 

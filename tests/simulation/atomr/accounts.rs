@@ -73,7 +73,7 @@ pub(super) fn stop_sending() {
     ledger(|ledger| ledger.is_over = true);
 }
 
-/// Fencing numbers begin anew with the next cluster.
+/// Fencing numbers grow only within one cluster here, because simulated incarnations are no times.
 pub(super) fn on_cluster_ended() {
     ledger(|ledger| ledger.fences.clear());
 }
