@@ -1,0 +1,59 @@
+//! The rows of the table.
+
+use crate::payload::Kind;
+
+pub(crate) struct Load {
+    pub(crate) name: &'static str,
+    pub(crate) payload: Kind,
+    pub(crate) shape: Shape,
+    /// How many actors get the messages in turn.
+    pub(crate) targets: usize,
+    /// Whether those are the entities of a cluster. For Erlang they are processes like all others.
+    pub(crate) are_entities: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Shape {
+    /// `count` is for all senders together.
+    Tells { count: usize, senders: usize },
+    Asks { askers: usize },
+    /// One task sends tells, and another asks a second actor meanwhile.
+    AskBesideFlood { count: usize },
+}
+
+const KIB: usize = 1024;
+
+const fn load(name: &'static str, payload: Kind, shape: Shape) -> Load {
+    Load { name, payload, shape, targets: 1, are_entities: false }
+}
+
+const fn tells(name: &'static str, payload: Kind, count: usize) -> Load {
+    load(name, payload, Shape::Tells { count, senders: 1 })
+}
+
+const fn asks(name: &'static str, askers: usize) -> Load {
+    load(name, Kind::Bytes(64), Shape::Asks { askers })
+}
+
+pub(crate) const LOADS: &[Load] = &[
+    tells("tells 64B", Kind::Bytes(64), 1_000_000),
+    Load { targets: 1000, ..tells("tells 64B to 1000 actors", Kind::Bytes(64), 1_000_000) },
+    tells("tells 1KiB", Kind::Bytes(KIB), 400_000),
+    tells("tells 64KiB", Kind::Bytes(64 * KIB), 10_000),
+    asks("asks by 1", 1),
+    asks("asks by 4", 4),
+    asks("asks by 16", 16),
+    asks("asks by 64", 64),
+    asks("asks by 256", 256),
+    load("ask p99 in ms beside a flood", Kind::Bytes(KIB), Shape::AskBesideFlood { count: 400_000 }),
+    tells("wide struct of 20 fields", Kind::Order, 500_000),
+    tells("wide list of 1000 structs", Kind::Points, 10_000),
+    tells("wide text of 2KiB", Kind::Text, 200_000),
+    tells("wide 1MiB", Kind::Bytes(KIB * KIB), 600),
+    load("wide ten senders", Kind::Bytes(64), Shape::Tells { count: 1_000_000, senders: 10 }),
+    Load {
+        targets: 100_000,
+        are_entities: true,
+        ..tells("wide 100000 entities", Kind::Bytes(64), 1_000_000)
+    },
+];

@@ -1,0 +1,90 @@
+//! Remote actors beside Erlang's distribution and ractor. `benches/erlang/run` installs Erlang and starts this.
+//!
+//! Each round starts two new processes on 127.0.0.1, with default settings. The subjects take turns, and a table shows the medians.
+//!
+//! * **Tells**: the client sends a fixed number, after a tenth as many to warm up. The time ends when the receivers have counted all.
+//! * **Asks**: each asker sends a payload and gets it back, one after another.
+//! * **Gossip**: beside each load on this library, the client gossips every 2 ms, and the server measures the delay.
+
+mod actors;
+mod client;
+mod load;
+mod node;
+mod payload;
+mod process;
+mod ractor;
+mod typed;
+
+use std::time::Duration;
+
+use anyhow::Result;
+use harness::report::{Report, Table, grouped, median, median_ratio, number};
+use harness::{Options, interleave};
+
+use client::Figures;
+use load::{LOADS, Shape};
+use process::{Folder, Subject};
+
+const USAGE: &str = "\
+usage: benches/erlang/run [OPTION]... [LOAD] [SUBJECT]
+
+Loads: tells, asks, flood, wide; or a word of a row, such as 64KiB.
+Subjects: tell, when-ready, typed, erlang-tls, erlang-plain, ractor.";
+
+const ROUNDS: usize = 3;
+const ASKING_TIME: Duration = Duration::from_secs(2);
+
+/// The median of a figure, or nothing if the subject did not run or does not measure it.
+fn cell(rounds: &[Figures], figure: fn(&Figures) -> f64, show: fn(f64) -> String) -> String {
+    let values = Vec::from_iter(rounds.iter().map(figure).filter(|value| value.is_finite()));
+    if values.is_empty() { String::new() } else { show(median(values)) }
+}
+
+fn ratio(own: &[Figures], base: &[Figures], figure: fn(&Figures) -> f64) -> String {
+    if own.is_empty() || base.is_empty() {
+        return String::new();
+    }
+    format!("{:.2}", median_ratio(own, base, figure))
+}
+
+fn main() -> Result<()> {
+    if let Some(ended) = process::run_if_child() {
+        return ended;
+    }
+    let options = Options::parse(USAGE);
+    let mut report = Report::new("erlang", "Remote actors beside Erlang and ractor");
+    report.command("benches/erlang/run");
+    harness::run(&options, report, |report| {
+        let folder = Folder::new()?;
+        let subjects = Subject::ALL.map(Subject::name);
+        let last = ["tell / erlang-tls", "tell / typed", "gossip p99, ms"];
+        let mut table = Table::new(["load"].iter().chain(&subjects).chain(&last).copied());
+        for load in LOADS {
+            let is_selected = |subject: &Subject| {
+                subject.supports(load) && options.selects(&format!("{} {}", load.name, subject.name()))
+            };
+            let selected = Vec::from_iter(Subject::ALL.into_iter().filter(is_selected));
+            if selected.is_empty() {
+                continue;
+            }
+            let rounds = interleave(load.name, options.rounds(ROUNDS), &selected, |subject| {
+                folder.round(*subject, load, options.time_or(ASKING_TIME))
+            })?;
+            let of = |subject| {
+                selected.iter().position(|it| *it == subject).map_or(&[][..], |n| &rounds[n])
+            };
+            let (figure, show): (fn(&Figures) -> f64, fn(f64) -> String) = match load.shape {
+                Shape::AskBesideFlood { .. } => (|it| it.ask_p99_ms, number),
+                _ => (|it| it.per_second, grouped),
+            };
+            let mut row = vec![load.name.to_owned()];
+            row.extend(Subject::ALL.map(|subject| cell(of(subject), figure, show)));
+            let bases = [Subject::ErlangTls, Subject::Typed];
+            row.extend(bases.map(|base| ratio(of(Subject::Tell), of(base), figure)));
+            row.push(cell(of(Subject::Tell), |it| it.gossip_p99_ms, number));
+            table.push(row);
+        }
+        report.table("Messages per second", "A ratio is the median of the rounds' ratios.", table);
+        Ok(())
+    })
+}
