@@ -3,13 +3,66 @@
 //! **Start at [`Cluster`].** It makes a node a member of a cluster that survives crashes, restarts and partitions, and gives access
 //! to the node's [`RemoteActors`].
 //!
+//! # atomr's own daemon
+//!
 //! A program can also run atomr's own daemon. [`ClusterTransport`] implements `atomr_cluster::GossipTransport`. Its `start` accepts
 //! the sender that a daemon's `gossip_inbox()` returns, and any `atomr_cluster::RemoteMessageSink`. Addresses convert both ways.
-//! Call [`join_through`] to join through a member, and [`down_lost_members`] to remove dead nodes, because the daemon does
-//! neither. [`upgrade`] moves a running cluster from `TcpClusterTransport` to QUIC.
+//! [`upgrade`] moves a running cluster from `TcpClusterTransport` to QUIC.
 //!
 //! Numeric IPv6 addresses do not work with atomr's daemons. They read the sender's address of every gossip message
 //! with atomr's `Address::parse`, which cannot read them. Advertise a host name that resolves to IPv6.
+//!
+//! These lines change in a program that uses `TcpClusterTransport`:
+//!
+//! ```diff
+//! -let transport = Arc::new(TcpClusterTransport::new(self_addr, bind));
+//! -let address = transport.listen().await?;
+//! +let config = Config::builder(system_name).cluster("shop").bind(bind).build()?;
+//! +let identity = ClusterSecret::from_file("cluster.secret")?.identity(&config)?;
+//! +let transport = Arc::new(ClusterTransport::bind(config, &identity)?);
+//! +let address = atomr_core::actor::Address::from(transport.address());
+//!  let daemon = Arc::new(spawn_daemon(address, transport.clone(), ClusterEventBus::new(), DaemonConfig::default()));
+//! -transport.start(daemon.gossip_inbox(), sink);
+//! +transport.start(daemon.gossip_inbox(), sink)?;
+//! -transport.send_remote(&target, target_path, manifest, payload, sender_path);
+//! +transport.send_remote(&target, target_path, manifest, payload, sender_path)?;
+//! -transport.shutdown().await;
+//! +transport.shutdown(Duration::from_secs(5)).await;
+//! ```
+//!
+//! * `sink` must be typed as `Arc<dyn atomr_cluster::RemoteMessageSink>`. `deliver` may run concurrently for different targets. If
+//!   it blocks, pass `TellSink::from(sink).blocking()`.
+//! * `advertise_host` replaces `with_advertised`.
+//! * To run `RemoteActors` on the same node, pass `remote.or_else(sink)` to `start`, and omit `on_tell_sink`.
+//!
+//! The daemon neither joins through a seed nor detects dead nodes. Use [`join_through`] to join, and [`down_lost_members`] to remove
+//! dead nodes:
+//!
+//! ```rust
+//! use std::{sync::Arc, time::Duration};
+//!
+//! use atomr_cluster::ClusterDaemonHandle;
+//! use atomr_core::actor::Address;
+//! use cluster_quic::ClusterTransport;
+//! use cluster_quic::atomr::{JoinError, down_lost_members, join_through};
+//!
+//! async fn join(node: &ClusterTransport, daemon: &Arc<ClusterDaemonHandle>, seed: &Address) -> Result<(), JoinError> {
+//!     join_through(node, daemon, vec!["backend".into()], seed, Duration::from_secs(30)).await?;
+//!     down_lost_members(node, daemon, Duration::from_secs(60));
+//!     Ok(())
+//! }
+//! ```
+//!
+//! The first node calls `daemon.join(Member::new(address, roles))` instead of `join_through`.
+//!
+//! The node corrects the gossip that its daemon receives. So a member that has left or was downed is removed once, and may then
+//! restart at its address. These limits of the daemon remain, and `Cluster` has none of them:
+//!
+//! * `down_lost_members` acts only on a node that reaches a majority. So a cluster of two downs nobody, and the minority of a partition
+//!   keeps running until you restart it.
+//! * The split-brain resolver of `spawn_daemon_with_sbr` never acts, because the daemon never marks a member unreachable.
+//! * The daemon publishes no event for most changes that it learns by gossip.
+//! * The lowest address counts as the oldest member.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -137,6 +190,10 @@ impl From<Arc<dyn atomr_cluster::RemoteMessageSink>> for TellSink {
 impl ClusterTransport {
     /// Sends a tell, with the parameters of `TcpClusterTransport::send_remote`. Unlike that method, this one returns an error
     /// that holds the tell if it was not accepted. A tell to the node's own address goes to its own sink.
+    ///
+    /// `Ok` means only that the tell is queued, so it is also the result if the two nodes refuse each other. A burst that exceeds
+    /// [`lane_budget`](crate::ConfigBuilder::lane_budget), 32 MiB by default, gets errors. Raise that budget, or use
+    /// [`tell_when_ready`](Self::tell_when_ready).
     ///
     /// # Errors
     /// [`SendRemoteError`].

@@ -171,6 +171,8 @@ impl Cluster {
     /// Waits until this node is up. The wait has no time limit, because seeds may start later. The log says what the node
     /// waits for, and so does [`joined_within`](Self::joined_within). Cancel-safe.
     ///
+    /// A process that has restarted with its clock set back joins within 45 s.
+    ///
     /// # Errors
     /// [`Removal`]: the membership ended before the node was up.
     pub async fn joined(&self) -> Result<(), Removal> {
@@ -292,6 +294,9 @@ impl ClusterBuilder {
     /// itself. With `Stay`, as from atomr's `NoSbr`, unreachable members stay until you call [`Cluster::down`], and no node joins
     /// meanwhile. The strategy sees the members that have a vote, each as `Up` and with its rank in age as its `up_number`.
     /// It runs on the transport's runtime, so it must not block.
+    ///
+    /// With atomr's `KeepOldestStrategy`, a crash of the oldest member ends the whole cluster. `KeepMajorityStrategy` downs both sides of a
+    /// tie. With `NoSbr` no lease expires, so a member that you down while it is cut off learns that only when it can connect again.
     pub fn downing(self, strategy: impl DowningStrategy + 'static) -> Self {
         Self { strategy: Arc::new(strategy), ..self }
     }
@@ -301,6 +306,9 @@ impl ClusterBuilder {
     /// The node sends 20 heartbeats in that time, but at least one a second. After a crash, the others remove it when its lease and
     /// at most eight more heartbeats have passed. A heartbeat interval must be longer than half of the RTT. Members may have
     /// different leases.
+    ///
+    /// A member also downs itself if its application makes no progress for a whole lease. Progress is any remote message or call that is
+    /// finished, and any turn of the runtime's queue. On Linux, worker threads that are not blocked count too, for up to 15 leases.
     #[doc(alias = "stable_after")]
     pub fn lease(self, lease: Duration) -> Self {
         Self { lease, ..self }
@@ -341,6 +349,17 @@ impl ClusterBuilder {
     /// run. Until then the node waits. [`Cluster::found`] founds one by hand.
     ///
     /// This sets the node's gossip inbox and its default tell handler.
+    ///
+    /// # Seeds that do not respond
+    ///
+    /// | a seed that does not respond | is known not to run |
+    /// |---|---|
+    /// | has a closed port on this host, or is absent from the in-process or simulated network | yes, so the first of three processes on a laptop founds |
+    /// | has a name that DNS says does not exist, while this node's own name resolves | yes, so the first pod of a StatefulSet founds |
+    /// | is silent, has a closed port on another host, or cannot be resolved | no, because a partition looks the same |
+    ///
+    /// A resolver may return an old or partial answer. So founding takes 35 s instead of 5 s if one name stands for many nodes, or if it
+    /// relies on a name that does not exist. In Kubernetes, set `publishNotReadyAddresses` on the service, so that DNS lists each pod that runs.
     ///
     /// # Errors
     /// [`StartError`]; the node's handlers are then unchanged.

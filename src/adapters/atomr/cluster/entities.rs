@@ -43,6 +43,8 @@ impl Cluster {
     ///
     /// The node owns `start`, so one that captures this `Cluster` keeps it alive until the membership ends.
     ///
+    /// An interceptor sees each message as a tell to `/entity/<name>/<key>`, on the owner and also on a sender that gets it back.
+    ///
     /// # Errors
     /// [`EntityError`]: the name is invalid, or this node hosts it already.
     #[doc(alias("sharding", "grain", "virtual_actor"))]
