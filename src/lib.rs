@@ -247,6 +247,29 @@ pub mod options {
 /// | your own `select!` loop receives | [`tell_channel`](ClusterTransport::tell_channel) |
 /// | the handler never awaits, and needs the highest rate | [`on_tell_sink`](ClusterTransport::on_tell_sink) |
 /// | you are porting from `atomr-cluster` | [`start`](ClusterTransport::start) |
+///
+/// Prefer declarations. Use the raw API of [`Peer`] (`tell`, `call`, `call_bytes` and `send_gossip`) to bring your own encoding. A node
+/// can send to its own address through declarations, but not through the raw API.
+///
+/// ```rust
+/// use cluster_quic::ClusterTransport;
+/// use cluster_quic::raw::{Received, RemoteTell};
+///
+/// fn log(a: &ClusterTransport, b: &ClusterTransport) -> Result<(), Box<dyn std::error::Error>> {
+///     b.on_tell_at("/log", |tell: Received| async move { println!("{} bytes", tell.payload().len()) })?;
+///
+///     // The target path, the manifest and the payload.
+///     a.peer(b.address())?.tell(RemoteTell::new("/log/app", "text", "started"))?;
+///     Ok(())
+/// }
+/// ```
+///
+/// A [`RemoteTell`] has four fields. `target_path` names the receiver, and tells to one path arrive in order. `manifest` names the type of
+/// the `payload`, which is plain bytes. `sender_path` optionally says where replies go. A [`GossipTopic`] has a name too, so it also sends
+/// a `RemoteTell`, but on the gossip lane and with gossip's best-effort delivery.
+///
+/// A checksum in raw gossip shows the receiver when it would misread a value, because its type differs or skips a variant. The receiver then
+/// reports [`Event::FrameRefused`].
 pub mod raw {
     pub use crate::messaging::rpc::call::Call;
     pub use crate::messaging::sink::{

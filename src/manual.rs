@@ -26,6 +26,7 @@ pub mod tutorial {}
 /// How to use each kind of message, and its limits.
 ///
 /// [certificate]: crate::Identity
+/// [flattened]: crate::Method#flattened-structs-and-tagged-enums
 /// [flush]: crate::Peer::flush
 /// [group retries]: crate::group::Group::any
 /// [membership]: crate::manual#further-pages

@@ -10,6 +10,9 @@ pub enum Runtime {
     Current,
     /// On a separate runtime, which also runs the handlers and the tasks that they spawn. Your other tasks then delay
     /// no message. This runtime has a standby thread too.
+    ///
+    /// A program without a tokio runtime can use this mode. `bind`, `serve` and `tell` are not async. To wait for a call, await it in an
+    /// `async` block, and pass that block to `node.runtime().block_on(..)` on one of your own threads.
     Dedicated {
         /// The number of worker threads, at least 1.
         threads: usize,

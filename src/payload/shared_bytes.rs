@@ -19,6 +19,9 @@
 //!
 //! Other fields are copied once on each node, and so are all fields of topics, feeds and streams. In every format the encoding
 //! is the same as that of `serde_bytes`, so you can add the attribute on one node at a time.
+//!
+//! The node receives a message of 128 KiB or more into a buffer that it reuses afterwards. So you may be unable to take ownership of
+//! that buffer: `Bytes::try_into_mut` may fail, and `Vec::from` may copy the message.
 
 use std::cell::RefCell;
 use std::fmt;

@@ -79,6 +79,52 @@ use crate::wire::bidi::Tier;
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # A queue of jobs
+///
+/// Items that a subscriber has not taken when it leaves are dropped, so a feed is no queue of jobs. Let workers call a
+/// [`Method`](crate::Method) for each job, and keep the job until a worker reports it done. Then no job is lost if a worker stops or crashes.
+/// A job whose worker is too slow runs twice, so make jobs idempotent.
+///
+/// ```rust
+/// use std::collections::VecDeque;
+/// use std::sync::{Arc, Mutex};
+/// use std::time::Duration;
+/// use cluster_quic::{Address, ClusterTransport, HandlerExists, Method, MethodError};
+/// use tokio::time::{Instant, sleep};
+///
+/// /// The request names the job that the worker has done.
+/// const NEXT: Method<Option<u64>, Option<u64>> = Method::new("render/next");
+/// const LEASE: Duration = Duration::from_secs(60);
+///
+/// #[derive(Default)]
+/// struct Queue {
+///     waiting: VecDeque<u64>,
+///     leased: VecDeque<(u64, Instant)>,
+/// }
+///
+/// fn hand_out(node: &ClusterTransport, queue: Arc<Mutex<Queue>>) -> Result<(), HandlerExists> {
+///     NEXT.serve_with(node, queue, |queue, _worker, done| async move {
+///         let Queue { waiting, leased } = &mut *queue.lock().unwrap();
+///         leased.retain(|(job, _)| Some(*job) != done);
+///         let expired = leased.pop_front_if(|(_, since)| since.elapsed() > LEASE);
+///         let job = expired.map(|(job, _)| job).or_else(|| waiting.pop_front());
+///         leased.extend(job.map(|job| (job, Instant::now())));
+///         Ok(job)
+///     })
+/// }
+///
+/// async fn work(node: &ClusterTransport, queue: &Address) -> Result<(), MethodError> {
+///     let mut job = None;
+///     loop {
+///         job = NEXT.call(node, queue, &job).await?;
+///         match job {
+///             Some(job) => println!("rendering {job}"),
+///             None => sleep(Duration::from_secs(1)).await,
+///         }
+///     }
+/// }
+/// ```
 #[doc(alias("streaming", "server_streaming", "watch", "pubsub"))]
 pub struct Feed<Q, T, E = String> {
     name: &'static str,

@@ -57,6 +57,24 @@ use crate::wire::message::Appended;
 /// HALVE.call(a, a.address(), &42_i32);
 /// # }
 /// ```
+///
+/// # Flattened structs and tagged enums
+///
+/// serde does not decode a flattened struct, an internally tagged enum or an untagged enum directly. It first copies the content into
+/// a buffer, and then decodes that buffer by its own rules. Inside such types, the payloads of all declarations and actors
+/// behave differently:
+///
+/// | problem | what to do |
+/// |---|---|
+/// | A flattened `Option<S>` turns any decoding error into `None`. | Do not flatten an `Option`. |
+/// | After an error, an untagged enum tries its next variant. For a recursive enum that takes exponential time. | Use a tagged enum. |
+/// | A unit variant or unit struct cannot gain fields. This also holds for the unit variants of an adjacently tagged enum. | Declare it with braces from the start: `Ping {}`. |
+/// | A number is rounded to fit a float field, and a tuple is accepted as a struct, both without an error. | Do not change a field between these types. |
+/// | 128-bit integers are refused. | Keep them outside such types. |
+/// | `#[serde(other)]` does not match an unknown variant that has content. | Upgrade the receivers before you send the new variant. |
+/// | A large `Vec<u8>` exceeds the memory limit for decoded values. | Use `serde_bytes` from the start, because old nodes refuse a later change to it. |
+/// | The memory limit does not count the size of a collection's elements. | Box large elements. |
+/// | Each variant counts as two of the 128 levels of nesting. | Nest less deeply. |
 #[doc(alias("rpc", "request", "unary", "ask"))]
 pub struct Method<Q, R, E = String> {
     name: &'static str,

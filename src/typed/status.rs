@@ -35,6 +35,11 @@ use crate::wire::address::Address;
 /// # Ok(())
 /// # }
 /// ```
+///
+/// A failure of the call itself gets the matching code, such as `Unavailable` or `DeadlineExceeded`.
+///
+/// Do not change a released declaration's error type from `String` to `Status`, because old and new nodes cannot decode each other's
+/// errors. Declare a new name instead.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
