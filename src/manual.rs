@@ -64,7 +64,6 @@ pub mod secret {}
 /// [cli]: crate::manual#further-pages
 /// [cluster]: crate::manual#further-pages
 /// [interceptors]: crate::manual::guide#context-and-interceptors
-/// [limits]: crate::ConfigBuilder::max_calls
 /// [observability]: crate::manual#further-pages
 /// [memory]: crate::manual#further-pages
 /// [overload]: crate::manual#further-pages

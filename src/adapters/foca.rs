@@ -62,6 +62,19 @@
 //!
 //! SWIM does not affect tells. They stay queued for [`retention`](crate::ConfigBuilder::retention), even if SWIM reports their
 //! peer as down.
+//!
+//! # Partitions
+//!
+//! With the preset [`lan`], SWIM forms one cluster again within 10 s after a partition heals. No node declares a member down if it
+//! could reach that member throughout the partition. The sides merge even if the configured seeds are dead, because the last four
+//! members that a node has declared down serve as seeds for a day (`remove_down_after`). After three minutes the node tries those members
+//! less and less often, down to every two minutes, so a long partition heals quickly only if a configured seed is alive.
+//!
+//! A test tries random cluster sizes, sides, seeds and outages of up to 160 s, both in process and over simulated QUIC:
+//!
+//! ```sh
+//! CLUSTER_QUIC_SEEDS=100 cargo test --all-features --test engines partitions -- --nocapture
+//! ```
 
 use std::fmt;
 use std::num::NonZeroU32;

@@ -73,6 +73,30 @@
 //! * A call that carries log entries may take up to 60 s. Heartbeats continue meanwhile, and the entries are not sent twice.
 //! * A snapshot has no time limit, so `install_snapshot_timeout` has no effect. If the connection ends, openraft restarts the
 //!   transfer.
+//!
+//! # Several Raft groups
+//!
+//! Several groups can share the same connections. Give each group its own `RaftTransport::new(&node).group("orders")`, and
+//! call [`serve_group`] with the same name instead of [`serve`]. Initialise each group separately. If you forward requests to the
+//! leader, use different call names for each group. [`stop_serving`] removes a group from a node.
+//!
+//! # Handlers that compute
+//!
+//! If your handlers keep all worker threads of a follower busy, its Raft task hears no heartbeat, and deposes a healthy leader. To prevent
+//! that, choose [`Runtime::Isolated`](crate::Runtime::Isolated), and start Raft on the transport's runtime:
+//!
+//! ```rust,no_run
+//! use cluster_quic::ClusterTransport;
+//!
+//! /// `starting` calls `Raft::new` and `serve`, as the first example does.
+//! async fn on_transport<R: Send + 'static>(node: &ClusterTransport, starting: impl Future<Output = R> + Send + 'static) -> R {
+//!     node.runtime().spawn(starting).await.expect("the node runs")
+//! }
+//! ```
+//!
+//! openraft spawns its tasks there, and the adapter answers votes and heartbeats on the same thread. Your log store and state machine then
+//! run on that thread too, so they must move blocking or CPU-heavy work to `spawn_blocking`. Incoming snapshots are still received on your
+//! own runtime.
 
 use std::fmt;
 

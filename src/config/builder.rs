@@ -172,6 +172,20 @@ impl ConfigBuilder {
     /// permits.
     ///
     /// The calls that this node receives count towards its [`total_memory`](Self::total_memory). Those that it makes do not.
+    ///
+    /// # The default under overload
+    ///
+    /// A caller sees an overload when calls have queued at the peer until they missed their deadlines, or have exhausted the peer's memory.
+    /// Only then does it hold the method to 256 calls. This has three consequences:
+    ///
+    /// * When an overload starts suddenly, the calls that are sent before the first deadlines pass may all fail. If they came as one burst, so
+    ///   may the next burst.
+    /// * Calls that wait for each other cannot succeed under that limit. So if all calls have failed together, the caller lifts it after one
+    ///   deadline without a success. That time doubles whenever the calls fail again.
+    /// * Each successful call counts against the evidence of an overload. So if many quick calls of a method succeed while its slow calls
+    ///   time out, the caller may never apply the limit.
+    ///
+    /// If you set `max_calls`, even to 65 536, an overloaded method is no longer held to 256 calls. The lower setting of two nodes counts.
     pub fn max_calls(mut self, max_calls: u32) -> Self {
         self.0.max_calls = max_calls;
         self.0.braked_calls = max_calls;

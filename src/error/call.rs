@@ -125,6 +125,26 @@ pub enum Limit {
     #[error("too many open streams: the peer's max_streams is reached")]
     PeerStreams,
     /// The peer's link is saturated with requests or responses over 64 KiB.
+    ///
+    /// A server decides on a request over 64 KiB from its header. The rest waits at the caller while the method has a backlog, or while the server
+    /// lacks memory.
+    ///
+    /// If so many large requests or responses share the server's link that they would all be too late, they take turns, and the excess is shed.
+    /// A call waits for its response's turn before its handler starts. Only the peers and methods whose messages have been late take turns.
+    /// These limits apply:
+    ///
+    /// * The server needs two or three seconds to notice a saturated link. So most of a sudden overload's first calls fail.
+    /// * For 10 s after a large request has been shed or has missed its deadline, the next ones to that peer take one more RTT. Their caller then
+    ///   sends only the header, until the server asks for the rest.
+    /// * At most 16 MiB of large messages are in flight to one peer, and further ones wait in order. Beside those, each method can always send
+    ///   1 MiB, or one longer message.
+    /// * The server cannot know a response's size in advance. So a peer's small reads wait with its late, large reads of the same method, unless
+    ///   their time limits differ by a factor of four. Give the small reads a method of their own.
+    /// * Goodput is lower if the deadline is only a second or two, or if handlers with large responses take a fifth of it.
+    ///
+    /// In simulations, 50 clients that keep four calls of 1 MiB each in flight through 100 Mbit/s get 95 % of the link from the 15th second
+    /// on (`cargo test --all-features --test isolation admission::large -- --nocapture`). A client that asks for responses of 1 MiB at
+    /// 1.5 times the rate of that link gets 95 % from the 30th second on (`cargo test --all-features --test programs excess -- --nocapture`).
     #[error("too many calls in flight: the peer cannot transfer more large messages in time")]
     PeerLargeRequests,
     /// The peer has [`Runtime::Isolated`](crate::Runtime::Isolated), and no worker thread of its application was free to start the

@@ -78,6 +78,22 @@ impl ClusterTransport {
 /// It resolves each seed's name repeatedly, and asks the node behind each DNS record for its advertised address. That node's
 /// certificate must cover the advertised address. [`Event::DialFailed`] reports why a seed cannot be used, once for each kind
 /// of error.
+///
+/// # A membership protocol of your own
+///
+/// Send heartbeats on a [gossip topic](crate::GossipTopic). Pace them with `sleep`, because a tokio `interval` sends a burst of
+/// missed ticks after a pause.
+///
+/// * **Send a join request** to each seed that [`absent`](Self::absent) returns.
+/// * **Timestamp each message.** Gossip to an unreachable peer is queued for up to `retention` (60 s) and may reach the peer's next
+///   incarnation. A sequence number would not show the new process that the message is stale, because that process has seen no earlier
+///   number.
+/// * **Stop sending to departed members,** or the node keeps dialling them.
+/// * **Identify a member by address and incarnation,** and gossip both. `Event::PeerUp` reports only the peers that this node is
+///   connected to.
+/// * **Check `node.has_room_for(&address)`** before using an address learnt from gossip, or a faulty member can exhaust `max_peers`.
+/// * **Fence a dead member with `peer.quarantine(incarnation)`,** which refuses it until it restarts. Pass the incarnation that was
+///   declared dead: the latest `PeerUp` may already name its successor.
 #[must_use = "call `absent` in a loop"]
 #[doc(alias("discovery", "bootstrap"))]
 pub struct Seeds {

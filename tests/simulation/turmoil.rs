@@ -1,4 +1,7 @@
 //! Nodes under turmoil. Copy [`Socket`] and [`bind`]: they need the feature `custom-socket`, and quinn 0.11.
+//!
+//! They pass turmoil's UDP socket to `ClusterTransport::bind_socket`. Address nodes by the IP address from `turmoil::lookup`, because they
+//! do not use turmoil's DNS. Issue their certificates with `DevCa`. Those certificates are random, so such a run does not repeat exactly.
 
 use std::io::{self, IoSliceMut};
 use std::net::{Ipv4Addr, SocketAddr};

@@ -37,6 +37,22 @@ use crate::wire::address::{Address, AddressError, GUESSING_SYSTEM};
 ///
 /// The host may be any name that reaches the server, and the channel follows that name when another server takes its place.
 /// [`ClusterTransport::connect`] says what is verified. The connection has mutual TLS whatever the URL's scheme is.
+///
+/// # The options of tonic's transport
+///
+/// | option of tonic | what replaces it |
+/// |---|---|
+/// | `Endpoint`: `timeout`, `connect_timeout`, `connect_lazy` | the same methods |
+/// | `Server`: `timeout` | `serve(&node, Timeout::new(service, limit))` |
+/// | `tls_config` | the secret or an `Identity` |
+/// | keep-alives | the settings `keep_alive` and `idle_timeout` |
+/// | `concurrency_limit_per_connection`, `max_concurrent_streams` | [`max_calls`](crate::ConfigBuilder::max_calls) and `max_streams` |
+/// | the address of `serve` | the setting `bind`; with `0.0.0.0` you must also set `advertise_host` |
+/// | `local_address`, `executor` | the settings `bind` and `runtime` |
+/// | `concurrency_limit`, `rate_limit`, `load_shed`, `user_agent`, `trace_fn` | a tower layer |
+/// | `serve_with_shutdown` | `node.shutdown(deadline)` |
+/// | windows, buffers, frame sizes, `tcp_nodelay`, other `http2_` options | not needed |
+/// | `origin`, `max_connection_age`, `accept_http1`, connectors | not supported |
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Endpoint {

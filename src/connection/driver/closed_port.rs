@@ -2,6 +2,16 @@
 //!
 //! A request that has no other choice gets a [`Grace`], which lasts as long as it would have waited for a silent peer. An open
 //! connection takes no new calls or tells meanwhile, because those would be lost if its process is dead.
+//!
+//! | after a closed port | |
+//! |---|---|
+//! | `any`, hedges, and a quorum that others can complete | move on at once |
+//! | a first dial through `connect` or `Endpoint` | fails at once, as in tonic |
+//! | `fail_fast`, `all` and `broadcast` | fail with `PortClosed` after 1 s, or after 0.5 s on an open connection |
+//! | a gRPC `Channel` to one node, and `Group::discover` | wait up to `dial_timeout` |
+//! | an open connection | outlasts rejections of 2 s, and ends with `PortClosed` within 3 s; new calls and tells are held meanwhile |
+//!
+//! Where ICMP is filtered, or the peer has dialled from a spare port or from behind a NAT, the connection lasts until `idle_timeout`.
 
 use std::time::Duration;
 

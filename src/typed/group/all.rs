@@ -32,6 +32,10 @@ impl Group {
     /// Sends the request to each member once, and waits for all of them until the deadline. Returns the responses with their
     /// members, in the order of their arrival.
     ///
+    /// The calls share a random priority, so overloaded members shed the same requests. Nested calls keep that priority if you pass the
+    /// context on. In a simulation, two front ends that call ten shards at 1.2 and at 3 times their capacity get a goodput of 88 % and 98 %
+    /// (`cargo test --all-features --test simulation shedding -- --nocapture`).
+    ///
     /// # Errors
     /// [`Incomplete`] if a member has failed or the group is empty. It has the other responses, and says who is missing and why.
     #[doc(alias("broadcast", "scatter", "gather", "fan_out"))]
