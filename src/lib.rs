@@ -209,6 +209,26 @@ pub mod handles {
 /// Statistics, lost tells, and the details of an [`Event`].
 ///
 /// Start at [`ClusterTransport::events`] or [`ClusterTransport::peers`].
+///
+/// # Spans and logs
+///
+/// * A failed connection's span has `error.type`
+///   (`AssociationError::kind`) and `otel.status_code = "ERROR"`.
+/// * If your program has no `tracing` subscriber, the lines go to its `log` logger, such as `env_logger`. They have no spans then, so
+///   warnings name their peer in a field.
+/// * Logs are rate-limited, and say how many lines were suppressed. Each reason for a failed dial is logged once per outage, and a refused
+///   connection once an hour for each host and reason.
+/// * Control characters in text from peers are escaped, also in events and errors.
+///
+/// At the level DEBUG, a node logs when it does one of these:
+///
+/// * It sheds, refuses or holds back a call or a stream, or applies or lifts the brake on a method's calls.
+/// * It waits for memory, pauses a handler or a feed, or keeps less data in flight for lack of memory.
+/// * It grants a smaller window than a peer has requested, or recalls its credit.
+/// * It changes how many large messages may be in transit on a saturated link. Such a line names no peer, because all peers share the link.
+///
+/// A process writes ten lines of each kind at once, and then one a second. The field `suppressed` counts the lines of that kind that were
+/// left out before this one.
 pub mod observability {
     pub use crate::messaging::tell::dead_letters::DeadLetter;
     pub use crate::telemetry::event::{Carrier, CertificateOf, LostReason};

@@ -104,17 +104,9 @@ mod pages {
     #[doc = include_str!("../docs/memory.md")]
     struct Memory;
 
-    #[cfg(feature = "qlog")]
-    #[doc = include_str!("../docs/observability.md")]
-    struct Observability;
-
     #[cfg(feature = "openraft-0_10")]
     #[doc = include_str!("../docs/openraft.md")]
     struct Openraft;
-
-    #[cfg(unix)]
-    #[doc = include_str!("../docs/operations.md")]
-    struct Operations;
 
     #[cfg(feature = "atomr")]
     #[doc = include_str!("../docs/rolling-upgrade.md")]
@@ -122,9 +114,6 @@ mod pages {
 
     #[doc = include_str!("../docs/overload.md")]
     struct Overload;
-
-    #[doc = include_str!("../docs/settings.md")]
-    struct Settings;
 
     #[doc = include_str!("../docs/upgrading.md")]
     struct Upgrading;

@@ -23,12 +23,26 @@
 //!
 //! # Peers that go away
 //!
-//! A node forgets a peer that was neither connected nor needed for `retention`. The next report sets the peer's gauges to 0 and
-//! publishes its counters for the last time. Later reports do not update its metrics. So an exporter that drops idle metrics
+//! A node forgets a peer that was neither connected nor needed for `retention` plus `backoff_max`. The next report sets the peer's
+//! gauges to 0 and publishes its counters for the last time. Later reports do not update its metrics. So an exporter that drops idle metrics
 //! (`PrometheusBuilder::idle_timeout`) forgets the peer, and any other exporter keeps showing the last values. If the peer
 //! comes back, its counters continue from those values.
 //!
+//! The peer's certificate expiry becomes `NaN`. Report more often than `backoff_max`, or you may miss a peer's final values.
+//!
 //! A plain client is forgotten as soon as it has left. What it has counted since the last report goes to the label `other`.
+//!
+//! # Labels of gRPC methods
+//!
+//! A gRPC method has its path as the label `method`, such as `/helloworld.Greeter/SayHello`. A server counts a path under `other`
+//! until its service has responded to it with a code other than `Unimplemented`, `Unauthenticated` or `PermissionDenied`, so that callers
+//! cannot create labels.
+//!
+//! # Combined series, and several nodes
+//!
+//! A series that combines several peers or lanes shows their sum, unless its kind in the table is "largest" or "smallest". A node's messages
+//! to itself are counted with its own address as the `peer`. Several nodes in one process each need their own [`Options::label`]. That holds
+//! even if they run one after another, because a counter never decreases.
 
 mod facade;
 mod samples;

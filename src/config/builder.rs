@@ -11,6 +11,29 @@ use crate::identity::wall_clock::WallClock;
 use crate::wire::address::Incarnation;
 
 /// Makes a [`Config`]. Every setting has a default that suits a local network.
+///
+/// # Profiles
+///
+/// These settings suit other networks and loads:
+///
+/// ```rust
+/// use std::time::Duration;
+/// use cluster_quic::{Config, Runtime};
+///
+/// let lan = || Config::builder("demo").bind(([0, 0, 0, 0], 4400).into()).advertise_host("node-a.lan");
+/// let satellite = lan()
+///     .dial_timeout(Duration::from_secs(15))
+///     .idle_timeout(Duration::from_secs(30))
+///     .keep_alive(Duration::from_secs(10))
+///     .backoff_min(Duration::from_secs(1));
+/// let low_latency = lan().runtime(Runtime::Dedicated { threads: 2 }).tell_lanes(16).idle_release(None);
+/// let large_messages = lan().lane_budget(64 << 20);
+/// let slow_handlers = lan().lane_budget(8 << 20).retention(Duration::from_secs(600));
+///
+/// for profile in [lan(), satellite, low_latency, large_messages, slow_handlers] {
+///     profile.build().unwrap();
+/// }
+/// ```
 #[derive(Debug, Clone)]
 #[must_use = "call build()"]
 pub struct ConfigBuilder(pub(super) Config);
@@ -30,6 +53,10 @@ macro_rules! settings {
 settings! {
     /// The address of the UDP socket. With port 0 the system chooses a port. Default 127.0.0.1:0. The
     /// in-process backend does not use it.
+    ///
+    /// Bind to an IPv6 link-local address with its zone, such as `[fe80::1%2]:4400`; settings and the CLI also take `%eth0`. The node reaches link-local
+    /// peers on that interface only, and ignores a zone in their addresses. The CLI's commands `ping`, `call` and `load` are different: their target
+    /// address must include the zone.
     bind: SocketAddr,
     /// Where the transport's tasks run. Default: the current tokio runtime.
     runtime: Runtime,
@@ -41,6 +68,10 @@ settings! {
     tell_lanes: u8,
     /// How many bytes of tells one lane to one peer may hold, queued and in flight together. Default 32 MiB. Beyond that,
     /// `tell` fails and `tell_when_ready` waits. An atomr actor is sent up to a quarter of this ahead.
+    ///
+    /// If a handler is slow, tells queue at the sender up to this budget. With a small budget, `tell` fails early. With a large one, more
+    /// tells are lost if a process dies. Tells to one target are also limited to this many bytes per RTT, because a tell counts until it is
+    /// acknowledged.
     lane_budget: usize,
     /// How many bytes all tell lanes to one peer may hold together. Default 256 MiB, so that full lanes take nothing from the
     /// others. It must be large enough for a frame of the maximum size.
@@ -80,6 +111,9 @@ settings! {
     ///
     /// Tells also expire after this time if the peer accepts connections but is
     /// [`Unresponsive`](crate::AssociationError::Unresponsive), which takes 30 s to detect.
+    ///
+    /// Set it on receivers as well as senders. A receiver that has been disconnected for its own `retention` forgets which tells it has
+    /// received. The sender must then report the tells that were in flight as lost.
     retention: Duration,
     /// How long a dial waits for the QUIC handshake. Default 5 s. The hello exchange that follows may take up to 1.25 times as
     /// long.
@@ -91,7 +125,7 @@ settings! {
     /// most half of `idle_timeout`.
     keep_alive: Duration,
     /// A connection that carried nothing for this long is closed, and the next send opens a new one. Default 5
-    /// minutes. `None` keeps connections open.
+    /// minutes. `None` keeps connections open. Either node may close the connection, and reopening it takes two RTTs.
     idle_release: Option<Duration>,
     /// How long a tell lane may make no progress before [`Event::LaneStuck`](crate::Event::LaneStuck) reports it. Default 10 s.
     /// This applies only while tells are pending and the peer is alive. The node checks four times a second.
@@ -100,7 +134,7 @@ settings! {
     /// failure.
     backoff_min: Duration,
     /// The longest wait between dials. Default 10 s. The node also waits this long after a failure that only a change of
-    /// certificates or configuration can fix.
+    /// certificates or configuration can fix. While a call waits or the peer's port is closed, the wait is at most 1 s.
     backoff_max: Duration,
     /// The congestion controller of each connection. Default [`Congestion::LowDelay`].
     congestion: Congestion,
@@ -108,12 +142,21 @@ settings! {
     tcp: Tcp,
     /// The largest UDP payload that path MTU discovery tries, 1200 to 6500 bytes. Default 6500, which suits loopback and
     /// networks with jumbo frames. On other paths, discovery settles on a smaller size.
+    ///
+    /// Lower it if the probes disturb your network.
+    ///
+    /// If the path's MTU shrinks, the connection adapts, and calls and byte streams continue. If the path drops even packets of 1 200 bytes,
+    /// the peer is reported unreachable, usually with the cause `SmallMtu`. With `tcp = fallback`, the connection then moves to TCP. Otherwise
+    /// messages that fill a packet wait until the path is repaired, and so does everything behind them on their stream.
     max_udp_payload: u16,
     /// Whether a fast connection on a loss-free LAN may send QUIC packets of 15 kB, each split into several datagrams. That
     /// saves at least a third of the CPU time. Default `true`.
     ///
     /// Both nodes must enable it. Large packets are also disabled by a key log, and by
     /// a [`max_udp_payload`](Self::max_udp_payload) below 1280.
+    ///
+    /// Each switch to or from large packets briefly holds up the connection, including gossip. `LinkStats::large_packets` and the CLI's `ping`
+    /// show whether a connection uses them.
     large_packets: bool,
     /// The size of the UDP socket's send buffer and of its receive buffer, in bytes. Default 4 MiB. The system
     /// may grant less (on Linux `net.core.rmem_max` and `wmem_max`); the node logs that once.
@@ -211,6 +254,9 @@ impl ConfigBuilder {
     /// is [short of memory](Self::total_memory).
     ///
     /// The in-process backend uses 16 times this value, up to 4 MiB.
+    ///
+    /// A long path needs no larger window. Setting one turns the tuning off, for streams to and from this node. A tuned window grows to at
+    /// most 64 MiB, or an eighth of `total_memory`.
     pub fn stream_window(mut self, stream_window: u64) -> Self {
         self.0.stream_window = stream_window;
         self.0.window_limit = stream_window;
@@ -225,6 +271,36 @@ impl ConfigBuilder {
     ///
     /// The limit assumes that peers are not hostile, and have no more `tell_lanes` than this node. It does
     /// not cover the application's own memory, or the calls that this node makes. See `docs/memory.md`.
+    ///
+    /// # When memory is short
+    ///
+    /// A *holder* is one kind of traffic of one peer, such as its tells, or its large requests to one method. One holder's share is up to about
+    /// half of the total.
+    ///
+    /// | a holder that is over its share of | then |
+    /// |---|---|
+    /// | unread data | its streams buffer only 16 KiB, and a stream that is being read needs one more RTT to reach its rate |
+    /// | the first 16 KiB of unread streams | further typed streams to that peer wait for up to 10 s, and then fail with `Limit::TotalMemory`; no item is dropped |
+    /// | received messages | further ones wait at the sender, and a call that waits too long is shed with `Limit::TotalMemory` |
+    /// | messages in actors' mailboxes | further ones wait at the sender, unless their actor keeps up |
+    /// | unsent items of streams | small items are sent in batches of only 1 KiB, which costs CPU time; at 85 % of the total its further streams are refused |
+    /// | unsent responses | the method starts no further handler for that peer |
+    /// | open calls or streams | further ones fail with `TooMany` before a handler runs; a typed stream first tries again for up to 10 s |
+    /// | open server streams of gRPC | further ones fail with `ResourceExhausted` after their handler has returned, because only then is an RPC known to stream |
+    /// | queued tells | `tell` returns `SendError::Full`, and `tell_when_ready` waits |
+    ///
+    /// Gossip, Raft, nested calls and the small messages of other peers still pass. Only a peer's first call of a method whose unsent responses
+    /// fill the total waits, because its response may be large too. Budgets such as `lane_budget` and `large_budget` are
+    /// further limits within the total.
+    ///
+    /// **As the last resort, running handlers are paused.** A burst of calls may all start before the first response shows its length. So once
+    /// four fifths of the total are in use, a handler is no longer polled while its method has unsent responses to its caller. The largest holders are
+    /// paused first. A paused handler keeps its locks, so a caller that stops reading so much can delay others until its deadline or its
+    /// connection ends.
+    ///
+    /// At the same point, the feeds of a subscriber with many unsent items are paused, unless their items are small. A paused feed is asked for
+    /// its next item only when the subscriber waits for that item. So a subscriber may still read its feeds in any order. A large item that a feed
+    /// has already yielded waits in the same way before it is encoded, so a value that many subscriptions share is not copied for all at once.
     pub fn total_memory(mut self, bytes: u64) -> Self {
         self.0.memory_range = MemoryRange::exactly(bytes);
         self
@@ -238,6 +314,14 @@ impl ConfigBuilder {
     }
 
     /// The port that peers dial, if it is not the bound one (containers, NAT).
+    ///
+    /// Behind a relay or a NAT:
+    ///
+    /// * **A relay may respond from another IP address** than the dialled one, as Docker's proxy does. The node then dials that address, if
+    ///   the response came from the dialled port number.
+    /// * **A NAT may change a node's public port** (rebinding). If it is the dialling node's port, the connection migrates, and its calls and
+    ///   byte streams continue. If it is the accepting node's port, the two nodes make a new connection. Calls and byte streams then fail,
+    ///   but no tell is lost.
     pub fn advertise_port(mut self, port: u16) -> Self {
         self.0.advertise_port = Some(port);
         self
@@ -251,6 +335,12 @@ impl ConfigBuilder {
     /// If a node restarts with the same incarnation, its peers do not notice the restart. At first they refuse its dials as
     /// outdated ([`Superseded`](crate::AssociationError::Superseded)). Later they silently drop its tells, because they mistake
     /// them for duplicates.
+    ///
+    /// In these cases a process stays refused until it restarts with a higher incarnation:
+    ///
+    /// * The process with the higher incarnation is still reachable.
+    /// * The refused process really is stale: the peer has quarantined that process, or has already seen a process with a higher
+    ///   incarnation replace it.
     pub fn incarnation(mut self, incarnation: u64) -> Self {
         self.0.incarnation = Some(Incarnation(incarnation));
         self

@@ -6,6 +6,9 @@
 pub enum Runtime {
     /// On the tokio runtime in which the node is started. While that is late, because tasks compute or block, a standby thread keeps
     /// connections, gossip and membership going. It also runs the handlers of gossip topics then, so those must not block.
+    ///
+    /// The standby thread otherwise only checks the runtime 20 times a second. A node on the in-process network or on a socket of your own
+    /// starts no such thread.
     #[default]
     Current,
     /// On a separate runtime, which also runs the handlers and the tasks that they spawn. Your other tasks then delay
@@ -57,11 +60,19 @@ pub enum OnExpiry {
     GoOn,
     /// The connection ends within 250 ms, with [`AssociationError::Certificate`](crate::AssociationError::Certificate). Use
     /// this if your cluster relies on short-lived certificates instead of revocation.
+    ///
+    /// Renew the certificates early then, and synchronise the clocks.
     End,
 }
 
 /// Whether connections may run over TCP, for networks that block UDP. The node then tunnels the same QUIC connection through
 /// TCP. That brings back head-of-line blocking: a lost TCP segment holds up all lanes.
+///
+/// **A proxy** must forward the bytes unchanged, from a node's advertised address to that one node.
+///
+/// **A service mesh** such as Istio or Linkerd proxies only TCP. UDP bypasses the sidecars, so the mesh's policies and metrics do not
+/// apply to it. TCP passes through them as an opaque stream, and gossip cannot overtake what they have buffered. Neither mesh has
+/// been tested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Tcp {
@@ -70,6 +81,8 @@ pub enum Tcp {
     Off,
     /// The node also listens on TCP, at the same port number. It dials over TCP if UDP does not work, and switches back when
     /// UDP works again.
+    ///
+    /// The return to UDP can take 4 minutes, and interrupts no call or byte stream.
     Fallback,
     /// The node listens on both UDP and TCP, but dials only over TCP.
     Only,

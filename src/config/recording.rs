@@ -27,6 +27,17 @@ impl ConfigBuilder {
     /// Writes the TLS secrets of the node's connections to `log`, so that you can decrypt recorded traffic.
     /// Default: off, even if the environment variable `SSLKEYLOGFILE` is set. A node that writes secrets says
     /// so in its log when it starts.
+    ///
+    /// ```rust,no_run
+    /// let keys = cluster_quic::certs::KeyLog::to_file("/var/tmp/keys").unwrap();
+    /// let builder = cluster_quic::Config::builder("sys").key_log(keys);
+    /// ```
+    ///
+    /// 1. Before the handshake, start `tcpdump -i any -w cluster.pcap udp port 4400`.
+    /// 2. Set Wireshark's TLS preference "(Pre)-Master-Secret log filename" to either side's key file.
+    /// 3. Filter by `quic`. `docs/wire.md` describes the streams.
+    ///
+    /// Delete the key file afterwards, because it decrypts the traffic.
     pub fn key_log(mut self, log: KeyLog) -> Self {
         self.0.key_log = Some(log);
         self
@@ -39,6 +50,9 @@ impl ConfigBuilder {
     /// The node writes the files while it sends and receives packets, so a slow disk slows it down. Connections from
     /// unauthenticated clients create files too, and [`qlog_limits`](Self::qlog_limits) bounds the total. The in-process
     /// backend writes no files.
+    ///
+    /// You can view the files at <https://qvis.quictools.info>, which shows the RTTs 1000 times too small. Keep qlog out of production,
+    /// because it writes about 400 bytes per packet. The node never deletes a file.
     #[cfg(feature = "qlog")]
     pub fn qlog(mut self, folder: impl Into<PathBuf>) -> Self {
         self.0.qlog.folder = Some(folder.into());

@@ -24,6 +24,15 @@ macro_rules! settings {
         /// Every key is optional, and an unknown key is an error. Write durations as `10s` or `1m30s`, and sizes as `4MiB`. A
         /// list may also be one comma-separated string.
         ///
+        /// * The keys are the methods of [`ConfigBuilder`](crate::ConfigBuilder) except `authorize`, `crypto_provider`, `defer_serving`, `wall_clock`,
+        ///   `key_log`, `qlog` and `qlog_limits`.
+        /// * In place of `identity`, `secret_file` gives [the cluster secret](crate::ClusterSecret).
+        /// * There are three more keys: `system` is the system name, `threads` chooses a dedicated runtime with that many threads, and
+        ///   `seeds` is a list for you to pass to your membership adapter.
+        /// * `runtime` is `current` or `isolated`.
+        /// * `naming` is `host`, `spiffe` or `shared:NAME`.
+        /// * `idle_release` is turned off by `never` or null. For any other key, null means the default.
+        ///
         /// ```
         /// let text = r#"{ "bind": ":4400", "advertise_host": "a.internal", "retention": "1m30s", "total_memory": "1GiB" }"#;
         /// let settings: cluster_quic::Settings = serde_json::from_str(text)?;

@@ -122,6 +122,8 @@ pub enum Limit {
     #[error("too many open streams: max_streams is reached")]
     MaxStreams,
     /// The peer refused a stream, because it was running as many stream handlers as it allows.
+    ///
+    /// A new stream first waits, and is refused if no handler ends for 10 s.
     #[error("too many open streams: the peer's max_streams is reached")]
     PeerStreams,
     /// The peer's link is saturated with requests or responses over 64 KiB.

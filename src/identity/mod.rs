@@ -91,6 +91,22 @@ pub(crate) const ROLES: [&str; 3] = ["certificate chain", "private key", "CA bun
 ///
 /// Clones share one copy. `Debug` shows the names, the expiry date and the fingerprint, never the
 /// key.
+///
+/// # How CRLs apply
+///
+/// * Every CRL in the bundle applies, even after its next update is due. A CA without a CRL revokes nothing.
+/// * A CRL applies to the CA whose name matches the CRL's issuer, compared as in RFC 5280, section 7.1. If several CA certificates
+///   under the same root have that name, the key of any of them may sign the CRL. So an intermediate CA with a new key can revoke
+///   certificates that it issued with its old key.
+/// * If an intermediate CA's certificate is revoked, the node refuses the certificates under that CA. The exception is a reissued CA
+///   certificate: the node ignores the revocation if the same parent CA has issued a replacement with the same name, key and
+///   constraints. The node must know the replacement, for example from its bundle or from the peer's chain. The replacement must be
+///   valid, and its validity must not begin before that of the revoked certificate. If the replacement's constraints differ, remove the
+///   revoked certificate from the bundle and from the chains. If the CA's key is compromised, revoke all certificates for that key.
+/// * Put the CA that signs the CRL, and the CAs above it, into the bundle. A signer that is not a CA is unsupported.
+/// * A bundle is refused if a CRL in it is damaged, is indirect, or has a wrong signature, or if an unreadable part may be a CRL. A running
+///   node then keeps its previous bundle, and adds the intact CRLs. A CRL of a CA that the node does not know causes a warning.
+/// * Removing a CRL from an intact bundle lifts its revocations. That causes an `IdentityWarning`, unless a newer CRL replaces it.
 #[derive(Clone)]
 pub struct Identity {
     inner: Arc<Inner>,

@@ -26,6 +26,18 @@ impl ClusterTransport {
     /// follow a server that another one replaces. It also asks again when that node is draining or unreachable, and returns it for as long
     /// as no other one responds. The first call after a draining node's refusal waits for that answer.
     ///
+    /// # Through a Kubernetes Service
+    ///
+    /// A client need not be able to reach the names that the pods advertise. It tries several source ports, because conntrack keeps a UDP flow
+    /// with its pod. Requests keep the old connection until another pod has responded.
+    ///
+    /// A service still cannot do this for UDP:
+    ///
+    /// * **Tell a client that its pod has left.** The first request to a draining pod fails. After a crash or a deleted flow, so do the requests of
+    ///   the next 0.1 to 1 s, and they take up to `idle_timeout` to fail.
+    /// * **Balance requests.** A client stays with one pod. To spread its requests, use `Group::discover` with the headless service.
+    /// * **Move a client that may use only one source port,** behind a firewall. It reaches another pod when its flow is deleted or expires.
+    ///
     /// # Errors
     /// [`ConnectError`] as soon as one attempt has failed. A port that was closed less than a second ago still counts as closed if no
     /// node responds within 250 ms. The attempt then goes on, and serves a later call.

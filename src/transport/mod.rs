@@ -309,6 +309,10 @@ impl ClusterTransport {
     }
 
     /// How many bytes of [`total_memory`](Self::total_memory) are in use, or reserved for data in flight.
+    ///
+    /// This includes the credit that idle connections keep for their next messages, which they return when a third of the total is in use. It
+    /// also includes 16 KiB for each incoming upload, duplex stream or byte stream, which the peer may send at any time. The nodes of a process
+    /// that share the default total each report their common use.
     pub fn used_memory(&self) -> u64 {
         self.0.node.memory.used()
     }

@@ -52,6 +52,10 @@ impl ClusterTransport {
     /// side dials. That is because a node derives its QUIC stateless resets from the key that it was
     /// bound with, even after a renewal.
     ///
+    /// Calls and streams stay on the old connection, however many renewals follow, unless memory is short. They fail with `ConnectionLost` if
+    /// the new bundle does not cover the peer's old certificate. With `Congestion::Cubic`, they can also fail if a queue of several seconds
+    /// builds up on the path.
+    ///
     /// # Errors
     /// [`BindError`], if the certificate does not cover the node's address or cannot be used, or if an unreadable part of the
     /// bundle may hide a CA or a CRL. The node then keeps its old identity, but adds the readable CRLs of the new bundle.

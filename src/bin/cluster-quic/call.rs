@@ -1,5 +1,10 @@
 //! The commands `list`, `call`, `tell` and `subscribe`: use a node's declarations with JSON. Payloads describe themselves, so they need no
 //! schema.
+//!
+//! If the handler of a topic fails, `tell` exits with 1. `--timeout` applies separately to asking for the node's names, to connecting and
+//! to the request. A command also ends as soon as a dial fails, which takes 5 s if nobody answers. An accepted subscription has no deadline,
+//! but fails once the node has been silent for 10 s. In the output, floats that are not finite are the strings `"NaN"`, `"Infinity"` and
+//! `"-Infinity"`.
 
 mod json;
 mod payload;

@@ -5,6 +5,9 @@
 //!
 //! `sample` reads the statistics, and `model` turns them into what is shown. `display` shows that, either on the
 //! whole terminal (`screen`, `view`) or as lines (`plain`).
+//!
+//! When it is stopped, the node leaves the cluster (up to 5 s), drains and prints a report. It also stops if its socket or its output fails.
+//! If it is blocked because nobody reads its output, a signal ends it after 5 s without a drain.
 
 mod args;
 mod counter;

@@ -4,6 +4,10 @@
 //! Then the library connects as a temporary node, so a failure is reported just as a real node would report it.
 //! The pinged node sees a peer that connects and shuts down. If one side refuses the other's certificate, `peek`
 //! fetches the pinged node's certificate to describe it.
+//!
+//! Over UDP the RTT is that of QUIC version negotiation packets, so it covers the network and the socket but not the lanes. The node logs
+//! the connection of `peek` as a refusal. In the output of `--json`, `cipher_suite` and `key_exchange` show what `ping` offers first. A
+//! node with its own crypto provider may have chosen others.
 
 mod hint;
 mod outcome;

@@ -1,5 +1,10 @@
 //! Draws a [`Model`]. It uses the terminal's own colours, so that they suit its background. Everything can also be
 //! read without colours.
+//!
+//! * `out` counts acknowledged tells, `in` counts handled tells, and `in flight` counts bytes that are sent but not yet handled.
+//! * `received` omits the tells from `load`, which are counted separately.
+//! * The gossip RTT includes the time in the peer's inbox and daemon. The node sends ten probes a second, to its peers in turn.
+//! * Each column of the chart is the longest RTT in half a second, on a logarithmic axis.
 
 use ratatui::Frame;
 use ratatui::layout::{Alignment, Constraint, Layout, Rect};
