@@ -26,6 +26,11 @@
 //! `docs/congestion.md` has the limits that most users can meet. The modules `cap`, `competition` and `crowd` list their own.
 //! Simulations have also found these:
 //!
+//! * Each connection claims its own share of a link, so several connections together can leave a single TCP flow less than its half.
+//! * On links below 1 Mbit/s, gossip can wait for hundreds of milliseconds, or for seconds if both nodes send a backlog.
+//! * Above 8 ms of RTT, a connection's first burst can take twice as long as with Cubic, and a connection needs a second or more
+//!   to take the capacity that others leave.
+//! * Gossip waits for up to 0.2 s after a sudden drop to a tenth of the link's rate.
 //! * Startup builds a queue of about one RTT, or of some tens of milliseconds if that is more. It takes longest on a fast and long path.
 //! * At 1 Mbit/s one packet takes 12 ms to transmit, and gossip waits behind several.
 //! * Many slow, busy connections delay gossip more than one does: with eight of them on 10 Mbit/s, its p99 is 35 ms instead of 16 ms.
@@ -33,6 +38,21 @@
 //! * Frequent delay jumps of tens of milliseconds double gossip's latency under load. With a small buffer the effect is larger.
 //! * On mobile networks, specialised controllers such as Sprout cause less delay (Winstein and others, NSDI 2013).
 //! * With Cubic instead of this controller, two peers whose congestion windows are both full can wait for a probe timeout.
+//!
+//! # Further measurements
+//!
+//! `docs/congestion.md` has the method, and three other links.
+//!
+//! | link, RTT | controller | gossip p50, ms | gossip p99, ms | goodput |
+//! |---|---|---|---|---|
+//! | 100 Mbit/s, 10 ms | `LowDelay` | 6 | 8 | 95 % |
+//! | | `Cubic` | 178 | 205 | 96 % |
+//! | 100 Mbit/s, 20 ms, 2 ms jitter, reordering | `LowDelay` | 12 | 16 | 94 % |
+//! | | `Cubic` | 83 | 110 | 88 % |
+//! | 30 Mbit/s, 10 ms, delay jumps by up to 55 ms | `LowDelay` | 50 | 123 | 87 % |
+//! | | `Cubic` | 164 | 245 | 95 % |
+//!
+//! `cargo run --release -p cluster-quic-hosts -- compete` measures a connection beside a kernel TCP flow on a busy host.
 
 mod cap;
 mod caution;

@@ -240,6 +240,9 @@ impl ConfigBuilder {
     ///
     /// The node runs up to twice as many handlers for the streams from one peer, and further incoming streams wait for one of
     /// them to end. A handler does not count once the peer has dropped or reset its stream.
+    ///
+    /// A stream ends when each direction was finished, reset or stopped, or when its connection ends. It then gives back its permit and its
+    /// memory, even if you keep its sender or receiver. Unread items stay readable, and count as used memory until you read or drop them.
     pub fn max_streams(mut self, max_streams: u32) -> Self {
         self.0.max_streams = max_streams;
         self.0.reduced_max_streams = max_streams;

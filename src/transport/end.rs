@@ -57,6 +57,9 @@ impl ClusterTransport {
     /// }
     /// # }
     /// ```
+    ///
+    /// If a handler passes on a stream that has arrived whole, the shutdown waits until that is dropped. It stops waiting if nobody reads the
+    /// stream for one to two minutes, or 10 s after its last byte was read.
     #[doc(alias("close", "stop", "drain", "graceful"))]
     pub async fn shutdown(&self, deadline: Duration) -> ShutdownReport {
         let node = &self.0.node;

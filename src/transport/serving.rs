@@ -48,7 +48,7 @@ impl ClusterTransport {
     /// [identity](crate::Peer::identity).
     ///
     /// The values travel before the first request of a connection, and again after a change. That request waits one RTT for
-    /// them.
+    /// them. If it is a message of a gossip topic, other gossip to that peer waits behind it.
     ///
     /// The values describe the node, so the receiver uses the latest ones even for tells that were queued earlier. For a value that
     /// belongs to a request, such as its tenant, use [`with_context`](Self::with_context).

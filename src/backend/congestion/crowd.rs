@@ -20,6 +20,25 @@
 //! * Connections without a backlog do not join. Very many that each make one call of a few packets at a time can still fill the buffer.
 //! * On a host that lacks CPU time, the queue stays longer, and a connection may be lost.
 //! * When other flows of a lasting crowd end, a member needs a second to double its rate. Faster growth would lengthen the queue of a large crowd.
+//!
+//! # Measurements
+//!
+//! In `cargo bench --bench isolation -- crowd`, each connection floods tells of 16 KiB over a simulated link of 50 Mbit/s, with an RTT
+//! of 10 ms and a buffer of 500 kB. Gossip's delay is one-way.
+//! False alarms are `PeerUnreachable` events, counted from the start. The other figures are from the 5th to the 25th second.
+//!
+//! | connections | controller | gossip p50, ms | gossip p99, ms | packet loss | goodput | false alarms |
+//! |---|---|---|---|---|---|---|
+//! | 25, between two zones | `LowDelay` | 8 | 19 | 0 % | 92 % | 0 |
+//! | | `Cubic` | 93 | 156 | 1 % | 96 % | 0 |
+//! | 225, between two zones | `LowDelay` | 18 | 81 | 0 % | 87 % | 0 |
+//! | | `Cubic` | 165 | 1474 | 9 % | 93 % | 226 |
+//! | 400, between two zones | `LowDelay` | 72 | 479 | 7 % | 92 % | 28 |
+//! | | `Cubic` | 287 | 1768 | 12 % | 91 % | 948 |
+//! | 225 unrelated pairs | `LowDelay` | 84 | 264 | 3 % | 93 % | 1 |
+//! | | `Cubic` | 167 | 1535 | 8 % | 93 % | 203 |
+//!
+//! The unrelated pairs show a limit: if no node has four of the connections, a hundred or more of them keep the buffer nearly full.
 
 use super::caution::Caution;
 use super::census::Report;

@@ -11,6 +11,9 @@
 //!
 //! A host counts as dead only after 50 ms of silence. So a burst of packets to hosts that have just died can delay other peers for that
 //! long. The further sockets do not let a second node bind the port.
+//!
+//! A port takes up to eight file descriptors. If the process has no free one, the node warns once, and dead peers can delay others. A
+//! socket passed to `bind_socket` is not replaced.
 
 mod error_queue;
 mod group;
