@@ -229,6 +229,8 @@ pub mod handles {
 ///
 /// A process writes ten lines of each kind at once, and then one a second. The field `suppressed` counts the lines of that kind that were
 /// left out before this one.
+///
+/// The node emits no event, span or log line for a tell that is delivered normally.
 pub mod observability {
     pub use crate::messaging::tell::dead_letters::DeadLetter;
     pub use crate::telemetry::event::{Carrier, CertificateOf, LostReason};
@@ -290,6 +292,9 @@ pub mod options {
 ///
 /// A checksum in raw gossip shows the receiver when it would misread a value, because its type differs or skips a variant. The receiver then
 /// reports [`Event::FrameRefused`].
+///
+/// Each message on a lane is a [`ClusterFrame`], which has the same bytes as atomr's type of that name. Its variant `Gossip` holds a message
+/// of a membership protocol, and `RemoteTell` holds a message to a named target. The node builds the frames.
 pub mod raw {
     pub use crate::messaging::rpc::call::Call;
     pub use crate::messaging::sink::{

@@ -97,24 +97,9 @@ mod pages {
     #[doc = include_str!("../docs/atomr.md")]
     struct Atomr;
 
-    #[cfg(feature = "foca")]
-    #[doc = include_str!("../docs/membership.md")]
-    struct Membership;
-
     #[doc = include_str!("../docs/memory.md")]
     struct Memory;
 
-    #[cfg(feature = "openraft-0_10")]
-    #[doc = include_str!("../docs/openraft.md")]
-    struct Openraft;
-
-    #[cfg(feature = "atomr")]
-    #[doc = include_str!("../docs/rolling-upgrade.md")]
-    struct RollingUpgrade;
-
     #[doc = include_str!("../docs/overload.md")]
     struct Overload;
-
-    #[doc = include_str!("../docs/upgrading.md")]
-    struct Upgrading;
 }

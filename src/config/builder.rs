@@ -87,6 +87,8 @@ settings! {
     node_budget: usize,
     /// How many bytes of gossip may be queued for one peer. Default 256 KiB. Beyond that, the oldest gossip is dropped. Each
     /// gossip topic has its own queue of this size.
+    ///
+    /// A receiver has only one inbox for raw gossip, so a full inbox delays the raw gossip of all peers.
     gossip_budget: usize,
     /// How many bytes of large incoming tells this node holds at a time for one peer. Default 256 MiB. It must be large enough
     /// for a tell of the maximum size.

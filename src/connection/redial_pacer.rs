@@ -3,7 +3,7 @@
 //! Overload makes many connections silent at once. A handshake for each would prolong the overload, and so cause the next silences.
 //! Peers that are really gone raise no false alarm, so their dials are not spaced unless other peers do.
 //!
-//! Shortly after any silent peer has recovered, a dial may wait up to 1.5 s longer, because many handshakes at once would prolong an overload.
+//! So shortly after any silent peer has recovered, a dial may wait up to 1.5 s longer.
 
 use std::time::Duration;
 

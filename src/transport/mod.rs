@@ -304,6 +304,8 @@ impl ClusterTransport {
 
     /// How many bytes of `node_budget` all tell lanes have reserved. A lane reserves 64 KiB at a time, and its
     /// first 64 KiB do not count.
+    ///
+    /// A value near `node_budget` means that the handlers of several peers are slow.
     pub fn held_bytes(&self) -> usize {
         self.0.registry.budget.used()
     }

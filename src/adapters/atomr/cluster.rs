@@ -228,6 +228,9 @@ impl Cluster {
     ///
     /// Cancelling the wait does not stop the leaving.
     ///
+    /// If this is the last member that hosts a kind, its entities finish their mailboxes and run `post_stop`. Its own later messages to them
+    /// are reported.
+    ///
     /// # Errors
     /// [`LeaveError`]. The node is no member after an error either.
     pub async fn leave(&self) -> Result<(), LeaveError> {

@@ -3,10 +3,62 @@
 //! [`BothTransports`] is a node that speaks both: QUIC to peers with an `akka.quic://` address, and atomr's own
 //! TCP to peers with an `akka.tcp://` address. It listens on one port number, for TCP and UDP. Nodes that are not
 //! upgraded yet need no change, because atomr's TCP transport dials a member's host and port whatever the scheme
-//! is. `docs/rolling-upgrade.md`, in the package and the repository, has the procedure.
+//! is.
 //!
 //! While TCP is on, the node is as insecure as atomr's transport: anybody who can reach the port can send gossip and tells in
 //! any node's name, and can crash the process with a frame of ten bytes. [`end_tcp`](BothTransports::end_tcp) turns TCP off.
+//!
+//! # Before you begin
+//!
+//! Nodes restart one at a time. As in any atomr restart, tells sent over TCP to a stopped
+//! node are lost. The procedure is tested with three nodes, without NAT or the split-brain resolver. You need:
+//!
+//! * An open UDP port with the same number as each node's TCP port. A node on TCP ignores an address's scheme and dials its host and
+//!   port, so an upgraded node listens on both protocols. Leave this library's setting `tcp` off, because atomr's transport needs
+//!   that port.
+//! * A [certificate](crate::Identity) for each upgraded node.
+//! * IPv4 addresses or host names, because atomr cannot parse numeric IPv6.
+//! * Handlers that accept both `akka.tcp` and `akka.quic` in target paths.
+//!
+//! # Step 1: restart each node
+//!
+//! Keep the node's system name, host and port, and replace `TcpClusterTransport`:
+//!
+//! ```rust
+//! use std::{error::Error, sync::Arc, time::Duration};
+//!
+//! use atomr_cluster::{ClusterEventBus, DaemonConfig, RemoteMessageSink, spawn_daemon};
+//! use atomr_core::actor::Address;
+//! use cluster_quic::atomr::{join_through, upgrade::BothTransports};
+//! use cluster_quic::{Config, Identity};
+//!
+//! async fn run(identity: &Identity, sink: Arc<dyn RemoteMessageSink>, seed: &Address) -> Result<(), Box<dyn Error>> {
+//!     let config = Config::builder("sys").bind("10.0.0.1:4400".parse()?).build()?;
+//!     let both = Arc::new(BothTransports::bind(config, identity).await?);
+//!     let daemon = Arc::new(spawn_daemon(both.address(), both.clone(), ClusterEventBus::new(), DaemonConfig::default()));
+//!     both.start(daemon.gossip_inbox(), sink)?;
+//!     let roles = vec!["backend".into()]; // those that the node had
+//!     join_through(&*both, &daemon, roles, seed, Duration::from_secs(30)).await?; // akka.tcp or akka.quic
+//!     both.retire_old_address(&daemon);
+//!     Ok(tokio::signal::ctrl_c().await?)
+//! }
+//! ```
+//!
+//! Continue when `snapshot()` on every node shows the new address Up and the old one gone, normally within seconds. atomr 0.10.1
+//! counts the two addresses as two members, so `retire_old_address` removes the old one on all nodes.
+//!
+//! # Step 2: end TCP
+//!
+//! When no `akka.tcp` member is left, call `both.end_tcp().await` on each node, or restart it with a plain `ClusterTransport`.
+//! Sending to `akka.tcp` then fails.
+//!
+//! # Rolling back
+//!
+//! 1. Stop the upgraded node, and start the old program on its port.
+//! 2. On a node that is still upgraded, call `both.retire(&daemon, address)` with the `akka.quic` address.
+//!
+//! If no upgraded node is left, call `daemon.down(address)` on all nodes within one gossip interval. Repeat that until the address no
+//! longer returns. Meanwhile traffic flows, but the node counts as two members.
 
 use std::fmt;
 use std::io;

@@ -50,6 +50,8 @@ impl Group {
     /// emptied when two members shed the same request, so retries cannot multiply an overload. If only an absent member could take the
     /// request, the call waits for it until its deadline.
     ///
+    /// A member that the group avoids still gets an occasional call, so the group notices a recovery.
+    ///
     /// # Errors
     /// [`CallError::NoMembers`] if the group is empty, or else the last attempt's error. It
     /// [`is_unhandled`](MethodError::is_unhandled) only if no attempt was handled.

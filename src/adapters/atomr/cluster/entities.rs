@@ -45,6 +45,8 @@ impl Cluster {
     ///
     /// An interceptor sees each message as a tell to `/entity/<name>/<key>`, on the owner and also on a sender that gets it back.
     ///
+    /// The [fencing numbers](crate::atomr::Instance::fence) fit an `i64`. A new cluster takes its first one from the clock.
+    ///
     /// # Errors
     /// [`EntityError`]: the name is invalid, or this node hosts it already.
     #[doc(alias("sharding", "grain", "virtual_actor"))]
