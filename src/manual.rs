@@ -1,4 +1,4 @@
-//! The manual: a [tutorial], then a [guide]. A [secret] can take the place of certificates.
+//! The manual. For typed messages, read the [tutorial] and then the [guide]. A [secret] can take the place of certificates.
 //!
 //! # Further pages
 //!
@@ -6,11 +6,11 @@
 //!
 //! | topic | file |
 //! |---|---|
-//! | settings, membership, tests | `settings.md`, `membership.md`, `testing.md` |
-//! | tonic services, the CLI | `tonic.md`, `tool.md` |
-//! | deadlines, errors, retries and overload | `overload.md` |
-//! | shutdown and restarts, firewalls, memory | `operations.md`, `networking.md`, `memory.md` |
-//! | metrics and logs, errors, new releases | `observability.md`, `troubleshooting.md`, `upgrading.md` |
+//! | an actor cluster | `atomr.md`, `entities.md`, `atomr-migration.md` |
+//! | deadlines, retries and overload; membership; tests | `overload.md`, `membership.md`, `testing.md` |
+//! | gRPC | `tonic.md` |
+//! | shutdown and restarts, firewalls, memory, settings | `operations.md`, `networking.md`, `memory.md`, `settings.md` |
+//! | metrics and logs, errors, the CLI, new releases | `observability.md`, `troubleshooting.md`, `tool.md`, `upgrading.md` |
 //! | guarantees, measurements, the protocol | `reliability.md`, `throughput.md`, `wire.md` |
 
 // Rustdoc cannot follow a link to a file. So these pages use reference links, and the first definition of a label wins.
