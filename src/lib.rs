@@ -212,8 +212,7 @@ pub mod handles {
 ///
 /// # Spans and logs
 ///
-/// * A failed connection's span has `error.type`
-///   (`AssociationError::kind`) and `otel.status_code = "ERROR"`.
+/// * A failed connection's span has `error.type` (`AssociationError::kind`) and `otel.status_code = "ERROR"`.
 /// * If your program has no `tracing` subscriber, the lines go to its `log` logger, such as `env_logger`. They have no spans then, so
 ///   warnings name their peer in a field.
 /// * Logs are rate-limited, and say how many lines were suppressed. Each reason for a failed dial is logged once per outage, and a refused
@@ -286,15 +285,15 @@ pub mod options {
 /// }
 /// ```
 ///
+/// Each message on a lane is a [`ClusterFrame`], which has the same bytes as atomr's type of that name. Its variant `Gossip` holds a message
+/// of a membership protocol, and `RemoteTell` holds a message to a named target. The node builds the frames.
+///
 /// A [`RemoteTell`] has four fields. `target_path` names the receiver, and tells to one path arrive in order. `manifest` names the type of
 /// the `payload`, which is plain bytes. `sender_path` optionally says where replies go. A [`GossipTopic`] has a name too, so it also sends
 /// a `RemoteTell`, but on the gossip lane and with gossip's best-effort delivery.
 ///
 /// A checksum in raw gossip shows the receiver when it would misread a value, because its type differs or skips a variant. The receiver then
 /// reports [`Event::FrameRefused`].
-///
-/// Each message on a lane is a [`ClusterFrame`], which has the same bytes as atomr's type of that name. Its variant `Gossip` holds a message
-/// of a membership protocol, and `RemoteTell` holds a message to a named target. The node builds the frames.
 pub mod raw {
     pub use crate::messaging::rpc::call::Call;
     pub use crate::messaging::sink::{

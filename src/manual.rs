@@ -99,7 +99,4 @@ mod pages {
 
     #[doc = include_str!("../docs/memory.md")]
     struct Memory;
-
-    #[doc = include_str!("../docs/overload.md")]
-    struct Overload;
 }

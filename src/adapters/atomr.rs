@@ -9,9 +9,6 @@
 //! the sender that a daemon's `gossip_inbox()` returns, and any `atomr_cluster::RemoteMessageSink`. Addresses convert both ways.
 //! [`upgrade`] moves a running cluster from `TcpClusterTransport` to QUIC.
 //!
-//! Numeric IPv6 addresses do not work with atomr's daemons. They read the sender's address of every gossip message
-//! with atomr's `Address::parse`, which cannot read them. Advertise a host name that resolves to IPv6.
-//!
 //! These lines change in a program that uses `TcpClusterTransport`:
 //!
 //! ```diff
@@ -63,6 +60,9 @@
 //! * The split-brain resolver of `spawn_daemon_with_sbr` never acts, because the daemon never marks a member unreachable.
 //! * The daemon publishes no event for most changes that it learns by gossip.
 //! * The lowest address counts as the oldest member.
+//!
+//! Numeric IPv6 addresses do not work with atomr's daemons. They read the sender's address of every gossip message
+//! with atomr's `Address::parse`, which cannot read them. Advertise a host name that resolves to IPv6.
 
 use std::collections::HashMap;
 use std::fmt;

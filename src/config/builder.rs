@@ -88,7 +88,7 @@ settings! {
     /// How many bytes of gossip may be queued for one peer. Default 256 KiB. Beyond that, the oldest gossip is dropped. Each
     /// gossip topic has its own queue of this size.
     ///
-    /// A receiver has only one inbox for raw gossip, so a full inbox delays the raw gossip of all peers.
+    /// A full gossip inbox at the receiver delays other gossip, because a node has only one inbox.
     gossip_budget: usize,
     /// How many bytes of large incoming tells this node holds at a time for one peer. Default 256 MiB. It must be large enough
     /// for a tell of the maximum size.
@@ -125,6 +125,9 @@ settings! {
     idle_timeout: Duration,
     /// How often the node probes an idle connection. Default 2 s, or a fifth of `idle_timeout` if that is shorter. It may be at
     /// most half of `idle_timeout`.
+    ///
+    /// Keep it below half the shortest UDP timeout on the path. Linux defaults to 30 s (`net.netfilter.nf_conntrack_udp_timeout`) and 120 s
+    /// (`nf_conntrack_udp_timeout_stream`).
     keep_alive: Duration,
     /// A connection that carried nothing for this long is closed, and the next send opens a new one. Default 5
     /// minutes. `None` keeps connections open. Either node may close the connection, and reopening it takes two RTTs.

@@ -24,8 +24,8 @@ macro_rules! settings {
         /// Every key is optional, and an unknown key is an error. Write durations as `10s` or `1m30s`, and sizes as `4MiB`. A
         /// list may also be one comma-separated string.
         ///
-        /// * The keys are the methods of [`ConfigBuilder`](crate::ConfigBuilder) except `authorize`, `crypto_provider`, `defer_serving`, `wall_clock`,
-        ///   `key_log`, `qlog` and `qlog_limits`.
+        /// * The keys are the methods of `ConfigBuilder` except `authorize`, `crypto_provider`, `defer_serving`,
+        ///   `wall_clock`, `key_log`, `qlog` and `qlog_limits`.
         /// * In place of `identity`, `secret_file` gives [the cluster secret](crate::ClusterSecret).
         /// * There are three more keys: `system` is the system name, `threads` chooses a dedicated runtime with that many threads, and
         ///   `seeds` is a list for you to pass to your membership adapter.

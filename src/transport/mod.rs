@@ -53,6 +53,8 @@ pub use weak::WeakTransport;
 /// it at once: the node still says goodbye to its peers, but pending tells are lost. Existing [`Events`] subscriptions report
 /// those losses.
 ///
+/// A retry loop cannot starve the runtime, because async methods yield even when they fail.
+///
 /// A node is both a server and a client. Bind it, set its handlers, and send with a
 /// [declaration](crate::manual::guide#declarations):
 ///

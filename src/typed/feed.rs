@@ -83,7 +83,7 @@ use crate::wire::bidi::Tier;
 /// # A queue of jobs
 ///
 /// Items that a subscriber has not taken when it leaves are dropped, so a feed is no queue of jobs. Let workers call a
-/// [`Method`](crate::Method) for each job, and keep the job until a worker reports it done. Then no job is lost if a worker stops or crashes.
+/// [method](crate::Method) for each job, and keep the job until a worker reports it done. Then no job is lost if a worker stops or crashes.
 /// A job whose worker is too slow runs twice, so make jobs idempotent.
 ///
 /// ```rust
