@@ -67,6 +67,12 @@ struct Handler {
 /// caller with `request.extensions().get::<Peer>()`. To stop serving, pass [`HandlerId::Grpc`](crate::HandlerId::Grpc) to
 /// [`remove_handler`](ClusterTransport::remove_handler).
 ///
+/// `request.remote_addr()` has the caller's IP address and its listening port, and is `None` in process and for the node itself.
+/// `peer_certs()` and `local_addr()` return `None`.
+///
+/// Each RPC passes the node's interceptors under its path, such as `/helloworld.Greeter/SayHello`. For a server stream, the interceptors
+/// and the measured duration end with the first response.
+///
 /// # Errors
 /// [`HandlerExists`]: the node already has a service of this name.
 pub fn serve<S, B>(node: &ClusterTransport, service: S) -> Result<(), HandlerExists>
