@@ -4,6 +4,7 @@ use std::marker::PhantomData;
 use std::sync::atomic::Ordering::Relaxed;
 
 use anyhow::{Result, anyhow};
+use atomr_core::actor::Sender;
 use atomr_core::prelude::{Actor, ActorSystem, Context, Props, async_trait};
 use cluster_quic::atomr::{
     ActorHandle, Cluster, Entities, Entity, EntityKind, EntityRef, Instance, RemoteActors, ReplyTo,
@@ -11,10 +12,11 @@ use cluster_quic::atomr::{
 use cluster_quic::{Address, ClusterTransport};
 use serde::{Deserialize, Serialize};
 
+use crate::child::{Child, serve_at};
 use crate::client::{COUNTED, Client, TIMEOUT, measure};
 use crate::node::{beside_gossip, bind};
 use crate::payload::Payload;
-use crate::process::{Child, Subject, serve_at};
+use crate::subject::Subject;
 
 #[derive(Serialize, Deserialize)]
 enum Message<P> {
@@ -59,6 +61,7 @@ struct ActorClient<P: Payload> {
     payload: P,
     targets: Targets<P>,
     echo: ActorHandle<Message<P>>,
+    sender: Option<Sender>,
     waits_for_capacity: bool,
 }
 
@@ -69,7 +72,10 @@ impl<P: Payload> Client for ActorClient<P> {
             (Targets::Actors(all), true) => all[target].tell_when_ready(message).await,
             (Targets::Entities(all), true) => all[target].tell_when_ready(message).await,
             (Targets::Actors(all), false) => {
-                all[target].tell(message);
+                match &self.sender {
+                    Some(sender) => all[target].tell_from(message, sender.clone()),
+                    None => all[target].tell(message),
+                }
                 Ok(())
             }
             (Targets::Entities(all), false) => {
@@ -120,7 +126,8 @@ pub(crate) async fn run<P: Payload>(child: &Child, payload: P) -> Result<()> {
     let names = (0..load.targets).map(|n| format!("worker-{n}"));
     if child.server.is_none() {
         for name in names.filter(|_| !load.are_entities).chain(["echo".into()]) {
-            actors.expose_actor(system.actor_of(Props::create(|| Worker::<P>(PhantomData)), &name)?);
+            actors
+                .expose_actor(system.actor_of(Props::create(|| Worker::<P>(PhantomData)), &name)?);
         }
         return serve_at(&server).await;
     }
@@ -130,7 +137,9 @@ pub(crate) async fn run<P: Payload>(child: &Child, payload: P) -> Result<()> {
         None => Targets::Actors(names.map(|it| actor(&it)).collect::<Result<_, _>>()?),
     };
     let waits_for_capacity = child.subject == Subject::WhenReady;
-    let client = ActorClient { payload, targets, echo: actor("echo")?, waits_for_capacity };
+    let own = system.actor_of(Props::create(|| Worker::<P>(PhantomData)), "sender")?;
+    let sender = load.has_sender.then(|| Sender::from(&own));
+    let client = ActorClient { payload, targets, sender, echo: actor("echo")?, waits_for_capacity };
     println!("{}", beside_gossip(&node, &server, measure(client, load, child.time)).await?);
     Ok(())
 }

@@ -1,7 +1,7 @@
 %% The subjects `erlang-tls` and `erlang-plain`. The loads follow client.rs, and the payloads payload.rs.
 -module(bench).
 -behaviour(gen_server).
--export([server/2, client/2, init/1, handle_call/3, handle_cast/2]).
+-export([server/2, client/3, init/1, handle_call/3, handle_cast/2]).
 
 -define(ECHO, {echo, server@localhost}).
 -define(TIMEOUT_MS, 60000).
@@ -40,8 +40,9 @@ handle_cast(_, State) -> {noreply, State}.
 
 call(Request) -> gen_server:call(?ECHO, Request, ?TIMEOUT_MS).
 
-client(Shape, Kind) ->
-    {PerSecond, AskP99Ms} = measure(Shape, payload(Kind), call(workers)),
+client(Shape, Kind, HasSender) ->
+    Payload = case HasSender of true -> {self(), payload(Kind)}; false -> payload(Kind) end,
+    {PerSecond, AskP99Ms} = measure(Shape, Payload, call(workers)),
     io:format("~w ~w nan~n", [PerSecond, AskP99Ms]),
     halt().
 

@@ -1,10 +1,12 @@
 //! Runs a load and times it, in the same way for all subjects that are written in Rust.
 
+use std::fmt::{self, Display};
+use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Error, Result, bail, ensure};
 use harness::call_rate;
 use harness::report::percentile;
 use tokio::task::{JoinSet, yield_now};
@@ -25,6 +27,25 @@ pub(crate) struct Figures {
     pub(crate) per_second: f64,
     pub(crate) ask_p99_ms: f64,
     pub(crate) gossip_p99_ms: f64,
+}
+
+impl Display for Figures {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} {}", self.per_second, self.ask_p99_ms, self.gossip_p99_ms)
+    }
+}
+
+impl FromStr for Figures {
+    type Err = Error;
+
+    fn from_str(line: &str) -> Result<Self> {
+        let numbers: Vec<f64> =
+            line.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;
+        let [per_second, ask_p99_ms, gossip_p99_ms] = numbers[..] else {
+            bail!("not three numbers")
+        };
+        Ok(Self { per_second, ask_p99_ms, gossip_p99_ms })
+    }
 }
 
 /// Each message has its own copy of the payload.
@@ -64,7 +85,12 @@ pub(crate) async fn measure(client: impl Client, load: &Load, time: Duration) ->
     Ok(Figures { per_second, ask_p99_ms, gossip_p99_ms: f64::NAN })
 }
 
-async fn tells(client: Arc<impl Client>, count: usize, senders: usize, targets: usize) -> Result<f64> {
+async fn tells(
+    client: Arc<impl Client>,
+    count: usize,
+    senders: usize,
+    targets: usize,
+) -> Result<f64> {
     let goal = client.counted().await? + count as u64;
     let (begun, mut tasks) = (Instant::now(), JoinSet::new());
     for _ in 0..senders {

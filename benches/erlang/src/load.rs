@@ -10,21 +10,30 @@ pub(crate) struct Load {
     pub(crate) targets: usize,
     /// Whether those are the entities of a cluster. For Erlang they are processes like all others.
     pub(crate) are_entities: bool,
+    /// Whether each tell names an actor to which replies go.
+    pub(crate) has_sender: bool,
 }
 
 #[derive(Clone, Copy)]
 pub(crate) enum Shape {
     /// `count` is for all senders together.
-    Tells { count: usize, senders: usize },
-    Asks { askers: usize },
+    Tells {
+        count: usize,
+        senders: usize,
+    },
+    Asks {
+        askers: usize,
+    },
     /// One task sends tells, and another asks a second actor meanwhile.
-    AskBesideFlood { count: usize },
+    AskBesideFlood {
+        count: usize,
+    },
 }
 
 const KIB: usize = 1024;
 
 const fn load(name: &'static str, payload: Kind, shape: Shape) -> Load {
-    Load { name, payload, shape, targets: 1, are_entities: false }
+    Load { name, payload, shape, targets: 1, are_entities: false, has_sender: false }
 }
 
 const fn tells(name: &'static str, payload: Kind, count: usize) -> Load {
@@ -45,12 +54,17 @@ pub(crate) const LOADS: &[Load] = &[
     asks("asks by 16", 16),
     asks("asks by 64", 64),
     asks("asks by 256", 256),
-    load("ask p99 in ms beside a flood", Kind::Bytes(KIB), Shape::AskBesideFlood { count: 400_000 }),
+    load(
+        "ask p99 in ms beside a flood",
+        Kind::Bytes(KIB),
+        Shape::AskBesideFlood { count: 400_000 },
+    ),
     tells("wide struct of 20 fields", Kind::Order, 500_000),
     tells("wide list of 1000 structs", Kind::Points, 10_000),
     tells("wide text of 2KiB", Kind::Text, 200_000),
     tells("wide 1MiB", Kind::Bytes(KIB * KIB), 600),
     load("wide ten senders", Kind::Bytes(64), Shape::Tells { count: 1_000_000, senders: 10 }),
+    Load { has_sender: true, ..tells("wide with a sender", Kind::Bytes(64), 500_000) },
     Load {
         targets: 100_000,
         are_entities: true,

@@ -7,12 +7,14 @@
 //! * **Gossip**: beside each load on this library, the client gossips every 2 ms, and the server measures the delay.
 
 mod actors;
+mod child;
 mod client;
 mod load;
 mod node;
 mod payload;
 mod process;
 mod ractor;
+mod subject;
 mod typed;
 
 use std::time::Duration;
@@ -21,9 +23,12 @@ use anyhow::Result;
 use harness::report::{Report, Table, grouped, median, median_ratio, number};
 use harness::{Options, interleave};
 
+use child::Child;
 use client::Figures;
 use load::{LOADS, Shape};
-use process::{Folder, Subject};
+use payload::{Kind, Payload};
+use process::Folder;
+use subject::Subject;
 
 const USAGE: &str = "\
 usage: benches/erlang/run [OPTION]... [LOAD] [SUBJECT]
@@ -47,9 +52,30 @@ fn ratio(own: &[Figures], base: &[Figures], figure: fn(&Figures) -> f64) -> Stri
     format!("{:.2}", median_ratio(own, base, figure))
 }
 
+async fn run_child(child: Child) -> Result<()> {
+    match child.load.payload {
+        Kind::Bytes(len) if child.subject == Subject::Ractor => {
+            ractor::run(&child, payload::bytes(len)).await
+        }
+        Kind::Bytes(len) => run_with(&child, payload::bytes(len)).await,
+        Kind::Order => run_with(&child, payload::order()).await,
+        Kind::Points => run_with(&child, payload::points()).await,
+        Kind::Text => run_with(&child, payload::text()).await,
+    }
+}
+
+async fn run_with(child: &Child, payload: impl Payload) -> Result<()> {
+    match child.subject {
+        Subject::Typed => typed::run(child, payload).await,
+        _ => actors::run(child, payload).await,
+    }
+}
+
 fn main() -> Result<()> {
-    if let Some(ended) = process::run_if_child() {
-        return ended;
+    let mut arguments = std::env::args().skip(1);
+    if arguments.next().as_deref() == Some(child::FLAG) {
+        let (child, runtime) = (Child::parse(arguments)?, tokio::runtime::Runtime::new()?);
+        return runtime.block_on(runtime.spawn(run_child(child)))?;
     }
     let options = Options::parse(USAGE);
     let mut report = Report::new("erlang", "Remote actors beside Erlang and ractor");
@@ -61,7 +87,8 @@ fn main() -> Result<()> {
         let mut table = Table::new(["load"].iter().chain(&subjects).chain(&last).copied());
         for load in LOADS {
             let is_selected = |subject: &Subject| {
-                subject.supports(load) && options.selects(&format!("{} {}", load.name, subject.name()))
+                subject.supports(load)
+                    && options.selects(&format!("{} {}", load.name, subject.name()))
             };
             let selected = Vec::from_iter(Subject::ALL.into_iter().filter(is_selected));
             if selected.is_empty() {

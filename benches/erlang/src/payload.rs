@@ -3,7 +3,10 @@
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-pub(crate) trait Payload: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {}
+pub(crate) trait Payload:
+    Serialize + DeserializeOwned + Clone + Send + Sync + 'static
+{
+}
 
 impl<T: Serialize + DeserializeOwned + Clone + Send + Sync + 'static> Payload for T {}
 

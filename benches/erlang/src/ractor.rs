@@ -9,8 +9,8 @@ use ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort, call, pg};
 use ractor_cluster::{NodeServer, RactorClusterMessage, client_connect};
 use tokio::time::{sleep, timeout};
 
+use crate::child::{Child, free_port, serve_at};
 use crate::client::{COUNTED, Client, TIMEOUT, measure};
-use crate::process::{Child, free_port, serve_at};
 
 #[derive(RactorClusterMessage)]
 enum Message {
@@ -29,7 +29,11 @@ impl Actor for Worker {
     /// The group in which other nodes find it.
     type Arguments = &'static str;
 
-    async fn pre_start(&self, own: ActorRef<Message>, group: &str) -> Result<(), ActorProcessingErr> {
+    async fn pre_start(
+        &self,
+        own: ActorRef<Message>,
+        group: &str,
+    ) -> Result<(), ActorProcessingErr> {
         pg::join(group.into(), vec![own.get_cell()]);
         Ok(())
     }
@@ -81,8 +85,10 @@ async fn members(group: &str, count: usize) -> Vec<ActorRef<Message>> {
 
 pub(crate) async fn run(child: &Child, payload: Vec<u8>) -> Result<()> {
     let port = free_port()?;
-    let node = NodeServer::new(port, "bench".into(), port.to_string(), "localhost".into(), None, None);
-    let (node, _) = Actor::spawn(None, node.with_listen_addr(Ipv4Addr::LOCALHOST.into()), ()).await?;
+    let node =
+        NodeServer::new(port, "bench".into(), port.to_string(), "localhost".into(), None, None);
+    let (node, _) =
+        Actor::spawn(None, node.with_listen_addr(Ipv4Addr::LOCALHOST.into()), ()).await?;
     let Some(server) = &child.server else {
         for group in std::iter::repeat_n("workers", child.load.targets).chain(["echo"]) {
             Actor::spawn(None, Worker, group).await?;

@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use anyhow::Result;
 use cluster_quic::{Address, ClusterTransport, Method, Topic};
 
+use crate::child::{Child, serve_at};
 use crate::client::{COUNTED, Client, measure};
 use crate::node::{beside_gossip, bind};
 use crate::payload::Payload;
-use crate::process::{Child, serve_at};
 
 const GET_COUNTED: Method<(), u64> = Method::new("bench/counted");
 
