@@ -370,11 +370,21 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         }
     }
 
+    #[inline]
     fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if let Some((&[marker::F32, ref bytes @ ..], rest)) = self.rest.split_first_chunk::<5>() {
+            self.rest = rest;
+            return visitor.visit_f32(f32::from_be_bytes(*bytes));
+        }
         visitor.visit_f32(self.exact_float(|number| f64::from(number as f32))? as f32)
     }
 
+    #[inline]
     fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if let Some((&[marker::F64, ref bytes @ ..], rest)) = self.rest.split_first_chunk::<9>() {
+            self.rest = rest;
+            return visitor.visit_f64(f64::from_be_bytes(*bytes));
+        }
         visitor.visit_f64(self.exact_float(|number| number)?)
     }
 
