@@ -44,12 +44,14 @@ impl ActorTask {
     }
 
     /// The caller has finished a message.
+    #[inline]
     pub(crate) fn with_caller(self) -> Self {
         let latest = task::try_id();
         let confirmed = self.confirmed.or(latest.filter(|_| latest == self.latest));
         Self { confirmed, latest, ..self }
     }
 
+    #[inline]
     pub(crate) fn with_messages(self, has_messages: bool) -> Self {
         Self { is_unknown: has_messages && self.confirmed.is_none(), ..self }
     }
@@ -66,11 +68,15 @@ impl ActorTask {
 
 #[cfg(feature = "atomr")]
 impl ActorTasks {
+    #[inline]
     pub(crate) fn update(&self, task: &mut ActorTask, after: ActorTask) {
-        let before = std::mem::replace(task, after);
-        if before == after {
-            return;
+        if *task != after {
+            self.replace(std::mem::replace(task, after), after);
         }
+    }
+
+    #[cold]
+    fn replace(&self, before: ActorTask, after: ActorTask) {
         let mut known = self.known.lock();
         after.ids().for_each(|id| *known.entry(id).or_default() += 1);
         for id in before.ids() {

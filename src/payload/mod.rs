@@ -2,6 +2,7 @@
 //!
 //! * `cbor` encodes the payload. Within it, `shared_bytes` saves copies, and `protobuf` embeds the messages of prost.
 //! * `raw` marks that payload for the `serde` values outside declarations.
+//! * `scratch` has the buffer for encoding a tell.
 //! * `context` has the named values and the deadline.
 //! * `grpc` has the payloads of gRPC's requests and responses.
 
@@ -11,4 +12,5 @@ pub(crate) mod grpc;
 #[cfg(feature = "prost")]
 pub mod protobuf;
 pub(crate) mod raw;
+pub(crate) mod scratch;
 pub mod shared_bytes;

@@ -10,7 +10,7 @@ use super::outbound::Next;
 use super::{Peer, PeerCore};
 use crate::backend::{BackendLink, LaneWriter};
 use crate::error::AssociationError;
-use crate::util::standby::time::sleep;
+use crate::util::standby::time::timeout;
 use crate::util::tasks::after_ready_tasks;
 use crate::wire::control::{Instance, Resume, stream_header};
 use crate::wire::frame::{next_frame, topic_message};
@@ -88,7 +88,7 @@ impl<L: BackendLink> NegotiatedLink<L> {
                     writer.write(bytes).await?;
                     if crowded {
                         // quinn is slow with many small segments, and holds a lock meanwhile that gossip needs too.
-                        sleep(COALESCE).await;
+                        let _ = timeout(COALESCE, ready.notified()).await;
                     }
                 }
                 Next::Nothing => ready.notified().await,

@@ -67,8 +67,8 @@ const UNIT: u64 = 2 * 1024;
 /// Frames and chunks with fewer bytes are small.
 const SMALL: usize = 4 * 1024;
 
-/// If more chunks than this are sent and not acknowledged, the writer pauses after each small one.
-const CROWD: usize = 64;
+/// If more chunks than this are sent and not acknowledged, the writer pauses after each small one, until somebody waits for a tell.
+const CROWD: usize = 256;
 
 /// Why a tell or gossip was not accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,6 +92,18 @@ pub(crate) trait Claim {
     fn window(&self) -> Option<TargetHash> {
         None
     }
+
+    /// The frames of this tell and of further ones to the same target, if they are encoded already. The lane takes all or none, and
+    /// [claims](Self::claim) the last number.
+    fn batch(&self) -> Option<&Batch> {
+        None
+    }
+}
+
+/// Whole frames of tells to one target.
+pub(crate) struct Batch {
+    pub(crate) frames: Bytes,
+    pub(crate) count: u64,
 }
 
 /// For a lane that stands alone.
@@ -154,7 +166,7 @@ pub(crate) struct Attached {
 pub(crate) enum Next {
     Chunk {
         bytes: Bytes,
-        /// The chunk is small, and many before it are not acknowledged yet: see [`CROWD`].
+        /// The writer should pause, so that the next chunk is larger: see [`CROWD`]. [`TellLane::ready`] ends the pause.
         crowded: bool,
     },
     /// Nothing waits. The writer should wait on [`TellLane::ready`].

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::PeerCore;
 use super::outbound::outboxes::{Position, Trace};
-use super::outbound::{Claim, Loss, Pushed, Refused, Routed, TellLane, Wake};
+use super::outbound::{Batch, Claim, Loss, Pushed, Refused, Routed, TellLane, Wake};
 use crate::telemetry::event::LostReason;
 use crate::wire::frame::RemoteTellRef;
 use crate::wire::lane::TargetHash;
@@ -16,6 +16,7 @@ use crate::wire::lane::TargetHash;
 pub(crate) struct Ticketed<'a, C> {
     pub(crate) routed: &'a C,
     pub(crate) target: TargetHash,
+    pub(crate) batch: Option<&'a Batch>,
 }
 
 impl<C: Claim> Claim for Ticketed<'_, C> {
@@ -30,13 +31,18 @@ impl<C: Claim> Claim for Ticketed<'_, C> {
     fn window(&self) -> Option<TargetHash> {
         Some(self.target)
     }
+
+    fn batch(&self) -> Option<&Batch> {
+        self.batch
+    }
 }
 
 impl PeerCore {
-    /// Lets `push` add a tell whose ticket is issued to a lane.
+    /// Lets `push` add a tell whose ticket is issued to a lane, or the `batch` that begins with it.
     pub(crate) fn push_ticketed(
         &self,
         tell: &RemoteTellRef<'_>,
+        batch: Option<&Batch>,
         target: TargetHash,
         trace: Option<&Arc<Trace>>,
         push: impl Fn(&TellLane, &Ticketed<'_, Routed<'_>>) -> Result<Pushed, Refused>,
@@ -44,7 +50,7 @@ impl PeerCore {
         let lane = Cell::new(0);
         let pushed = self.lanes.push(tell, |chosen, routed| {
             lane.set(routed.lane);
-            push(chosen, &Ticketed { routed, target })
+            push(chosen, &Ticketed { routed, target, batch })
         })?;
         if let Some(trace) = trace {
             let (lane, number) = (lane.get(), pushed.number);
@@ -69,10 +75,11 @@ impl PeerCore {
     /// Moves the held messages for which there is a window to the lanes. Call this only while there is a connection, because they
     /// would begin to wait for `retention` again.
     pub(crate) fn release_held(&self) {
-        self.outboxes.release(|tell, target, trace| {
+        self.outboxes.release(|tell, batch, target, trace| {
             let receipt = trace.map(|trace| &trace.receipt);
-            let pushed = self
-                .push_ticketed(tell, target, trace, |lane, tell| lane.push_accepted(tell, receipt));
+            let pushed = self.push_ticketed(tell, Some(batch), target, trace, |lane, tell| {
+                lane.push_accepted(tell, receipt)
+            });
             debug_assert!(pushed.is_ok());
         });
     }

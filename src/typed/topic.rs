@@ -6,7 +6,6 @@
 
 mod gossip;
 
-use std::cell::Cell;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,6 +22,7 @@ use crate::messaging::tell::dead_letters::DeadLetter;
 use crate::messaging::tell::flush::Unconfirmed;
 use crate::messaging::tell::handler::Handler;
 use crate::payload::cbor;
+use crate::payload::scratch::Scratch;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::outbound::LostTell;
 use crate::peer::pipeline::intercept::Outcome;
@@ -105,7 +105,7 @@ impl<T> Topic<T> {
         T: Serialize,
     {
         let node = node.into();
-        let (peer, mut payload) = (peer(&node, to)?, buffer());
+        let (peer, mut payload) = (peer(&node, to)?, Scratch::new());
         encode(self.name, &node, message, &mut payload.0)?;
         Peer::new(peer).send(&frame(self.name, &payload.0))
     }
@@ -138,7 +138,7 @@ impl<T> Topic<T> {
     {
         let max_units = wait_for_budget().await;
         let node = node.into();
-        let (peer, mut payload) = (peer(&node, to).inspect_err(|_| use_budget(1))?, buffer());
+        let (peer, mut payload) = (peer(&node, to).inspect_err(|_| use_budget(1))?, Scratch::new());
         if peer.topic_tells.fetch_add(1, Ordering::Relaxed) % TELLS_PER_UNIT == 0 {
             use_budget(1);
         }
@@ -184,7 +184,7 @@ impl<T> Topic<T> {
     {
         consume_budget().await;
         let node = node.into();
-        let mut payload = buffer();
+        let mut payload = Scratch::new();
         let encoded = encode(self.name, &node, message, &mut payload.0);
         let send = |member: &Address| {
             let peer = node.peer_or_self(member)?;
@@ -302,32 +302,6 @@ impl<T> Topic<T> {
 
 fn peer(node: &WeakTransport, to: &Address) -> Result<Arc<PeerCore>, SendError<()>> {
     node.recent_core_of(to).map_err(|error| no_peer(error, ()))
-}
-
-/// An encoded message on its way into a queue. The thread keeps the memory for its next one.
-struct Payload(BytesMut);
-
-/// A thread keeps no larger buffer.
-const MAX_SCRATCH: usize = 160 * 1024;
-
-thread_local! {
-    static SCRATCH: Cell<Option<BytesMut>> = const { Cell::new(None) };
-}
-
-#[inline]
-fn buffer() -> Payload {
-    let kept = SCRATCH.try_with(Cell::take).ok().flatten();
-    Payload(kept.unwrap_or_else(|| BytesMut::with_capacity(cbor::SMALL)))
-}
-
-impl Drop for Payload {
-    #[inline]
-    fn drop(&mut self) {
-        if self.0.capacity() <= MAX_SCRATCH {
-            self.0.clear();
-            let _ = SCRATCH.try_with(|scratch| scratch.set(Some(std::mem::take(&mut self.0))));
-        }
-    }
 }
 
 /// Fills an empty `payload`, and returns serde's [work](cbor::encode_counting) on it.

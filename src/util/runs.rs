@@ -5,43 +5,81 @@ use std::ops::Range;
 
 pub(crate) const ALL: Range<u64> = 0..u64::MAX;
 
-/// The start of each run, by its end. So removing the least number, which is the usual case, moves no entry.
+/// Usually the greatest number is added and the least one is removed. Neither moves an entry.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Runs(BTreeMap<u64, u64>);
+pub(crate) struct Runs {
+    /// The start of each run, by its end.
+    earlier: BTreeMap<u64, u64>,
+    /// It may be empty. No earlier run ends after its start.
+    last: Range<u64>,
+}
 
 impl Runs {
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.last.is_empty() && self.earlier.is_empty()
     }
 
     pub(crate) fn first(&self) -> Option<u64> {
-        self.0.first_key_value().map(|(_, start)| *start)
+        self.within(ALL).next().map(|run| run.start)
     }
 
     pub(crate) fn insert(&mut self, run: Range<u64>) {
         if run.is_empty() {
             return;
         }
-        if self.0.last_key_value().is_some_and(|(end, _)| *end > run.start) {
+        if run.start == self.last.end {
+            self.last.end = run.end;
+        } else if run.start > self.last.end {
+            let before = std::mem::replace(&mut self.last, run);
+            self.insert_earlier(before);
+        } else {
             self.remove(run.clone());
+            if run.end > self.last.start {
+                self.close_last(run.end);
+            }
+            self.insert_earlier(run);
         }
-        let start = self.0.remove(&run.start).unwrap_or(run.start);
-        self.0.insert(run.end, start);
+    }
+
+    /// `run` overlaps no other one.
+    fn insert_earlier(&mut self, run: Range<u64>) {
+        if !run.is_empty() {
+            let start = self.earlier.remove(&run.start).unwrap_or(run.start);
+            self.earlier.insert(run.end, start);
+        }
+    }
+
+    /// Makes the last run an earlier one. The next begins at `start` or later.
+    fn close_last(&mut self, start: u64) {
+        let start = start.max(self.last.end);
+        let before = std::mem::replace(&mut self.last, start..start);
+        self.insert_earlier(before);
     }
 
     pub(crate) fn remove(&mut self, run: Range<u64>) {
-        while !run.is_empty()
-            && let Some((&end, start)) = self.0.range_mut(run.start + 1..).next()
+        if run.is_empty() || run.start >= self.last.end {
+            return;
+        }
+        if run.start > self.last.start {
+            self.insert_earlier(self.last.start..run.start);
+        } else if run.start < self.last.start {
+            self.remove_earlier(&run);
+        }
+        self.last.start = run.end.clamp(self.last.start, self.last.end);
+    }
+
+    fn remove_earlier(&mut self, run: &Range<u64>) {
+        while let Some((&end, start)) = self.earlier.range_mut(run.start + 1..).next()
             && *start < run.end
         {
             let before = *start..run.start;
             if end > run.end {
                 *start = run.end;
             } else {
-                self.0.remove(&end);
+                self.earlier.remove(&end);
             }
             if !before.is_empty() {
-                self.0.insert(before.end, before.start);
+                self.earlier.insert(before.end, before.start);
             }
             if end >= run.end {
                 return;
@@ -51,9 +89,10 @@ impl Runs {
 
     /// The parts that lie within `limits`, in ascending order.
     pub(crate) fn within(&self, limits: Range<u64>) -> impl Iterator<Item = Range<u64>> {
-        let later = self.0.range(limits.start.saturating_add(1)..);
-        let clip = move |(end, start): (&u64, &u64)| limits.start.max(*start)..limits.end.min(*end);
-        later.map(clip).take_while(|run| !run.is_empty())
+        let later = self.earlier.range(limits.start.saturating_add(1)..);
+        let runs = later.map(|(end, start)| *start..*end).chain([self.last.clone()]);
+        let clip = move |run: Range<u64>| limits.start.max(run.start)..limits.end.min(run.end);
+        runs.map(clip).take_while(|run| !run.is_empty())
     }
 }
 

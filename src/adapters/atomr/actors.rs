@@ -3,7 +3,7 @@
 //! An [`ActorRef`] to an actor on another node queues each message for its peer before `tell` returns, so the order is kept. The
 //! queues ignore their budgets for these messages, because `ActorRef::tell` can neither wait nor refuse.
 //!
-//! * `remote` sends, and `incoming` receives. `handle` has the references in messages, and `ask` the replies.
+//! * `remote` sends, and `incoming` receives. `handle` has the references in messages, and `ask` and `asker` the replies.
 //! * `watch` is the watching side of death watch, and `watchers` the watched side. `monitor` checks the nodes of both.
 //! * `exposure` has the exposed actors, `mailbox` observes what they handle, and `sweeper` notices that they have stopped.
 //! * `startup` lets early messages wait for their actor, and `members` takes the news of a cluster.
@@ -35,6 +35,7 @@ use crate::wire::address::{Address, AddressError};
 use crate::wire::frame::FrameError;
 
 mod ask;
+mod asker;
 mod entities;
 mod exposure;
 mod handle;
@@ -50,12 +51,12 @@ mod watchers;
 
 use ask::Asks;
 pub use ask::{Ask, ReplyTo};
+use asker::Asker;
 pub(super) use entities::Region;
 pub use entities::{Entities, Entity, EntityError, EntityKind, EntityRef, Instance, StartFailure};
 use exposure::Exposures;
 pub use handle::{ActorHandle, Watchable};
 use incoming::{Incoming, NoActorMessages};
-use mailbox::RealSender;
 pub use remote::remote_sender;
 use remote::{RemoteActor, typed};
 use startup::Startup;
@@ -148,6 +149,8 @@ struct Inner {
     own: Address,
     /// The same address, as atomr wants it.
     local_address: AtomrAddress,
+    /// The same address, as an ask names it.
+    asker: Asker,
     transport: WeakTransport,
     node: Arc<NodeState>,
     exposures: Exposures,
@@ -176,6 +179,7 @@ impl RemoteActors {
             this: this.clone(),
             own: node.address().clone(),
             local_address: node.address().into(),
+            asker: Asker::new(node.address().clone()),
             transport: node.downgrade(),
             node: Arc::clone(node.node()),
             exposures: Exposures::default(),
@@ -421,30 +425,6 @@ impl Inner {
             node: Arc::clone(&self.node),
             local: (*address == self.own).then(|| self.this.clone()),
         }
-    }
-
-    /// The sender of a message from the node at `from`. It may be on any node.
-    fn sender(&self, from: &Address, path: &str) -> RealSender {
-        if path == ASK_PATH {
-            return RealSender::None;
-        }
-        let (address, path) = match path.starts_with('/') {
-            true => (from.clone(), path),
-            false => match split(path) {
-                Ok(split) => split,
-                Err(_) => return RealSender::None,
-            },
-        };
-        if address == self.own {
-            let exposed = self.exposures.get(path);
-            return exposed.map_or(RealSender::None, |it| RealSender::Local(it.actor.untyped()));
-        }
-        // An answer makes the node a known peer, and a member could name any number of nodes.
-        let has_room = |transport: ClusterTransport| transport.has_room_for(&address);
-        if address != *from && !self.transport.upgrade().is_some_and(has_room) {
-            return RealSender::None;
-        }
-        RealSender::Remote(Arc::new(self.remote(&address, path)))
     }
 }
 

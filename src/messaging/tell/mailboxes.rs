@@ -29,7 +29,7 @@ impl Peer {
         }
         drop(outboxes);
         let receipt = trace.map(|trace| &trace.receipt);
-        let pushed = core.push_ticketed(tell, ticket.target, trace, |lane, tell| {
+        let pushed = core.push_ticketed(tell, None, ticket.target, trace, |lane, tell| {
             lane.push_over_budget(tell, receipt)
         });
         pushed.map(drop).map_err(|refused| {
@@ -50,13 +50,13 @@ impl Peer {
             return Ok(());
         }
         let unused = DropGuard::new(ticket, |ticket| self.return_unused(ticket));
-        match core
-            .push_ticketed(tell, ticket.target, None, |lane, tell| lane.push_if_ready(tell, len))
-        {
+        match core.push_ticketed(tell, None, ticket.target, None, |lane, tell| {
+            lane.push_if_ready(tell, len)
+        }) {
             Ok(pushed) => use_budget(pushed.units),
             Err(_) => {
                 let pinned = core.lanes.pin(tell);
-                let claim = Ticketed { routed: &pinned.routed, target: ticket.target };
+                let claim = Ticketed { routed: &pinned.routed, target: ticket.target, batch: None };
                 Box::pin(self.wait_and_push(&pinned.routed, &claim)).await?;
             }
         }

@@ -26,8 +26,12 @@ impl Chunk {
     /// Splits off the frames before `at`, which must lie within the chunk.
     pub(super) fn split_to(&mut self, at: u64) -> Self {
         let frames = at - self.first;
-        // This node encoded the chunk itself, so it has whole frames, and as many as were counted.
-        let len = frame::whole_frames(&self.bytes, frames).map_or(self.bytes.len(), |(_, len)| len);
+        let len = if frames == self.frames {
+            self.bytes.len()
+        } else {
+            // This node encoded the chunk itself, so it has whole frames, and as many as were counted.
+            frame::whole_frames(&self.bytes, frames).map_or(self.bytes.len(), |(_, len)| len)
+        };
         let head = Self { frames, bytes: self.bytes.slice(..len), ..*self };
         self.bytes.advance(len);
         self.first = at;

@@ -27,10 +27,10 @@ pub(super) struct Deferred {
 }
 
 impl Deferred {
-    pub(super) fn count_in_window(&mut self, number: u64, target: TargetHash) {
+    pub(super) fn count_in_window(&mut self, tells: Range<u64>, target: TargetHash) {
         match self.in_windows.back_mut() {
-            Some((run, last)) if run.end == number && *last == target => run.end += 1,
-            _ => self.in_windows.push_back((number..number + 1, target)),
+            Some((run, last)) if run.end == tells.start && *last == target => run.end = tells.end,
+            _ => self.in_windows.push_back((tells, target)),
         }
     }
 

@@ -112,7 +112,9 @@ impl TellLane {
         if unsent > AHEAD / 2 && q.unsent() <= AHEAD / 2 {
             self.progress.notify_waiters();
         }
-        Next::Chunk { crowded: bytes.len() < SMALL && q.cursor > CROWD, bytes }
+        let crowded = bytes.len() < SMALL && q.cursor > CROWD && q.unsent() == 0;
+        q.writer = if crowded { Writer::Pausing } else { Writer::Busy };
+        Next::Chunk { bytes, crowded }
     }
 
     /// Whether tells are pending and the lane has no writer.

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::receipts::LostTell;
 use super::ticket::{Ticket, frames_in_mailbox};
-use super::{Loss, Receipt, Refused};
+use super::{Batch, Loss, Receipt, Refused};
 use crate::node_state::memory::{Holder, QueueMemory};
 use crate::telemetry::event::LostReason;
 use crate::telemetry::stats::Lost;
@@ -136,16 +136,21 @@ impl Outboxes {
         if let Some(trace) = trace {
             *trace.position.lock() = Some(Position::Held { target, serial });
         }
-        let mut frames = BytesMut::with_capacity(frame_len);
+        // In a flood, a batch is as long as the one before it.
+        let usual_len =
+            held.back().filter(|last| last.count > 1).map_or(0, |last| last.frames.len());
+        let is_alone = trace.is_some() || bytes > BATCH_BYTES / 2;
+        let mut frames =
+            BytesMut::with_capacity(frame_len.max(if is_alone { 0 } else { usual_len }));
         frame::encode_tell(tell, len, &mut frames);
         held.push_back(Held { serial, since: now, frames, count: 1, trace: trace.cloned() });
         Ok(())
     }
 
-    /// Lets `push` take the held messages for which there is a window now. Their tickets are issued.
+    /// Lets `push` take each held batch for which there is a window now, with its first tell. Their tickets are issued.
     pub(crate) fn release(
         &self,
-        push: impl Fn(&RemoteTellRef<'_>, TargetHash, Option<&Arc<Trace>>),
+        push: impl Fn(&RemoteTellRef<'_>, &Batch, TargetHash, Option<&Arc<Trace>>),
     ) {
         let mut state = self.lock();
         while let Some(target) = state.opened.pop_first() {
@@ -153,11 +158,10 @@ impl Outboxes {
                 && let Some(Held { frames, count, trace, .. }) = state.remove(target, 0)
             {
                 state.issue(Ticket { target, bytes: frames_in_mailbox(count, frames.len()) });
-                let (mut rest, mut decoder) = (&frames[..], TellDecoder::default());
-                // This node has encoded them, so decoding cannot fail.
-                while let Some(Ok(tell)) = next_frame(&mut rest).map(|it| decoder.decode(it)) {
-                    push(&tell, target, trace.as_ref());
-                }
+                let batch = Batch { frames: frames.freeze(), count };
+                let first = next_frame(&mut &batch.frames[..])
+                    .and_then(|frame| TellDecoder::default().decode(frame).ok());
+                push(&first.expect("this node has encoded it"), &batch, target, trace.as_ref());
             }
             state.tidy(target);
             self.released.notify_waiters();

@@ -113,6 +113,8 @@ pub(super) enum Writer {
     #[default]
     None,
     Waiting,
+    /// It takes the next chunk soon, and is woken only for a tell that somebody waits for.
+    Pausing,
     Busy,
 }
 
@@ -280,11 +282,11 @@ impl Queue {
         loss
     }
 
-    /// Appends an encoded frame as a chunk of its own.
-    pub(super) fn append_large(&mut self, bytes: Bytes) {
+    /// Appends so many encoded `frames` as a chunk of their own.
+    pub(super) fn append_encoded(&mut self, frames: u64, bytes: Bytes) {
         self.seal();
-        self.chunks.push_back(Chunk::new(self.next, 1, bytes));
-        self.next += 1;
+        self.chunks.push_back(Chunk::new(self.next, frames, bytes));
+        self.next += frames;
     }
 
     /// Appends the frame of a tell. It is `len` bytes long with its prefix, and `frame_len` bytes without.

@@ -331,16 +331,29 @@ fn many_small_chunks_are_marked_as_crowded() {
     let lane = TellLane::new(1 << 20, budget());
     let writer = lane.attach(None);
     let mut crowded = 0;
-    for n in 0..100 {
+    for n in 0..300 {
         push(&lane, n, 8).unwrap();
         if let Next::Chunk { crowded: true, .. } = lane.take(writer.epoch) {
             crowded += 1;
         }
     }
-    assert_eq!(crowded, 100 - CROWD);
-    lane.ack(100).unwrap();
-    push(&lane, 100, 8).unwrap();
+    assert_eq!(crowded, 300 - CROWD);
+    lane.ack(300).unwrap();
+    push(&lane, 300, 8).unwrap();
     assert!(matches!(lane.take(writer.epoch), Next::Chunk { crowded: false, .. }));
+}
+
+#[test]
+fn only_a_tell_that_somebody_waits_for_ends_the_pause_of_a_crowded_lane() {
+    let lane = TellLane::new(1 << 20, budget());
+    let writer = lane.attach(None);
+    for n in 0..=CROWD as u64 {
+        push(&lane, n, 8).unwrap();
+        lane.take(writer.epoch);
+    }
+    assert_eq!(push(&lane, 0, 8), Ok(Wake::Nobody));
+    let tell = RemoteTellRef { target_path: "/t", manifest: "", payload: &[], sender_path: None };
+    assert_eq!(lane.push_with_receipt(&tell, &Receipt::default()).unwrap().wake, Wake::Writer);
 }
 
 #[test]

@@ -21,6 +21,10 @@ pub(super) fn frames_in_mailbox(count: u64, len: usize) -> usize {
 impl Ticket {
     pub(crate) fn of(tell: &RemoteTellRef<'_>) -> Self {
         let target = TargetHash::of(tell.target_path.as_bytes());
-        Self { target, bytes: frames_in_mailbox(1, PREFIX + tell.encoded_len()) }
+        Self { target, bytes: Self::bytes_of(tell) }
+    }
+
+    pub(crate) fn bytes_of(tell: &RemoteTellRef<'_>) -> usize {
+        frames_in_mailbox(1, PREFIX + tell.encoded_len())
     }
 }

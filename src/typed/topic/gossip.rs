@@ -5,9 +5,10 @@ use std::marker::PhantomData;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{buffer, encode, frame, peer};
+use super::{encode, frame, peer};
 use crate::error::{HandlerExists, SendError};
 use crate::payload::cbor;
+use crate::payload::scratch::Scratch;
 use crate::peer::Peer;
 use crate::peer::pipeline::table::RequestKind;
 use crate::transport::{ClusterTransport, WeakTransport};
@@ -69,7 +70,7 @@ impl<T> GossipTopic<T> {
         T: Serialize,
     {
         let node = node.into();
-        let (peer, mut payload) = (peer(&node, to)?, buffer());
+        let (peer, mut payload) = (peer(&node, to)?, Scratch::new());
         encode(self.name, &node, message, &mut payload.0)?;
         Peer::new(peer).send_topic(self.name, &frame(self.name, &payload.0))
     }

@@ -344,3 +344,24 @@ async fn a_sink_beside_the_actors_does_not_hide_that_one_has_stopped() {
     assert!(matches!(a.transport.flush(&address(1)).await, Err(FlushError::Lost { .. })));
     assert!(sink.is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn each_message_in_a_mailbox_keeps_its_own_sender() {
+    let (_simulation, [a, b, c]) = nodes(Link::new()).await;
+    let (actors, kept) = (c.actors.clone(), Mutex::new(Vec::new()));
+    c.spawn("echo", move |ctx, text: String| {
+        let sender: ActorRef<String> = actors.sender(ctx.sender()).unwrap();
+        sender.tell(text);
+        kept.lock().unwrap().push(sender);
+    });
+    let mut senders =
+        [(&a, "x"), (&b, "x"), (&b, "y")].map(|(node, name)| (node, node.inbox::<String>(name)));
+    for (round, index) in [0, 0, 1, 2, 2, 1, 0].into_iter().enumerate() {
+        let (node, (sender, replies)) = &mut senders[index];
+        node.handle(2, "echo").tell_from(round.to_string(), (&*sender).into());
+        assert_eq!(
+            tokio::time::timeout(secs(5), replies.recv()).await,
+            Ok(Some(round.to_string()))
+        );
+    }
+}

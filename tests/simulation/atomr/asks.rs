@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use cluster_quic::atomr::ReplyTo;
+use atomr_core::prelude::{Actor, ActorSystem, Context, Props, async_trait};
+use cluster_quic::atomr::{RemoteActors, ReplyTo};
 use cluster_quic::simulation::Link;
-use cluster_quic::{AssociationError, CallError, LostReason};
+use cluster_quic::{
+    AssociationError, CallError, ClusterTransport, Config, InProcessNetwork, LostReason,
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -21,6 +24,17 @@ enum Counter {
 }
 
 type Question = ReplyTo<String>;
+
+struct Replier;
+
+#[async_trait]
+impl Actor for Replier {
+    type Msg = Question;
+
+    async fn handle(&mut self, _: &mut Context<Self>, reply: Question) {
+        reply.send(String::new());
+    }
+}
 
 #[tokio::test(start_paused = true)]
 async fn ask_keeps_its_order_among_tells_on_any_node() {
@@ -43,6 +57,41 @@ async fn ask_keeps_its_order_among_tells_on_any_node() {
         for (n, ask) in asks.into_iter().enumerate().rev() {
             assert_eq!(ask.await, Ok(n as u64));
         }
+    }
+}
+
+/// The paused clock advances only if every task waits for a timer.
+#[tokio::test(start_paused = true)]
+async fn no_ask_or_reply_waits_for_a_timer() {
+    let network = InProcessNetwork::new();
+    let system = ActorSystem::create("shop", Default::default()).await.unwrap();
+    let [(_a, asking), (b, asked)] = ["a", "b"].map(|name| {
+        let config = Config::builder("shop").build().unwrap();
+        let node = ClusterTransport::in_process(config, &network, name).unwrap();
+        let actors = RemoteActors::new(&system, &node);
+        node.on_tell_sink(&actors).unwrap();
+        (node, actors)
+    });
+    asked.expose_actor(system.actor_of(Props::create(|| Replier), "replier").unwrap());
+    let replier = asking.handle_at(&format!("{}/user/replier", b.address())).unwrap();
+    replier.ask(|it: Question| it, LONG).await.unwrap();
+    let begun = Instant::now();
+    for askers in [1, 4, 64] {
+        for _ in 0..400 {
+            let asks = (0..askers).map(|_| replier.ask(|it: Question| it, LONG));
+            futures_util::future::try_join_all(asks).await.unwrap();
+        }
+    }
+    assert_eq!(begun.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn alternating_askers_get_their_own_replies() {
+    let (_simulation, [a, b, c]) = nodes(Link::new()).await;
+    c.spawn("echo", |_, (text, reply): (String, Question)| reply.send(text));
+    for (node, text) in [(&a, "a"), (&a, "a"), (&b, "b"), (&a, "a"), (&c, "c"), (&b, "b")] {
+        let reply = node.handle(2, "echo").ask(|it: Question| (text.to_owned(), it), LONG).await;
+        assert_eq!(reply.unwrap(), text);
     }
 }
 

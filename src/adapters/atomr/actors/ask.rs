@@ -1,7 +1,6 @@
 //! Asks: a message carries a [`ReplyTo`], and the reply is a tell to the asking node.
 
 use std::any::type_name;
-use std::collections::HashMap;
 use std::fmt;
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -10,12 +9,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, BytesMut};
+use bytes::{Buf, BufMut};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::sync::oneshot;
 use tokio::time::sleep_until;
 
+use super::asker::Asker;
 use super::handle::{ActorHandle, is_decoding, receiver};
 use super::incoming::{no_receiver, undecodable};
 use super::remote::{RemoteActor, encode};
@@ -25,6 +25,7 @@ use crate::messaging::sink::Undelivered;
 use crate::messaging::tell::flush::Unconfirmed;
 use crate::payload::cbor::Sender;
 use crate::payload::raw;
+use crate::payload::scratch::Scratch;
 use crate::peer::Peer;
 use crate::peer::outbound::Receipt;
 use crate::peer::outbound::outboxes::Trace;
@@ -32,7 +33,7 @@ use crate::typed::topic::unconfirmed;
 use crate::util::sync::Mutex;
 use crate::util::tasks::{BoxFuture, after};
 use crate::util::text::{MAX_ERROR_BYTES, escape_truncated};
-use crate::wire::address::{Address, Incarnation};
+use crate::wire::address::Incarnation;
 use crate::wire::frame::{self, RemoteTellRef};
 
 /// The encoded reply, or why none will come.
@@ -40,12 +41,12 @@ type Reply = Result<Vec<u8>, String>;
 
 /// The asks of this node that wait for their reply, by their number.
 #[derive(Default)]
-pub(super) struct Asks(Mutex<HashMap<u64, oneshot::Sender<Reply>>>);
+pub(super) struct Asks(Mutex<foldhash::HashMap<u64, oneshot::Sender<Reply>>>);
 
 /// Names an ask. It has the asking process, so that a restarted node takes no reply to its predecessor.
 #[derive(Debug, Serialize, Deserialize)]
 struct AskId {
-    node: Address,
+    node: Asker,
     process: Incarnation,
     number: u64,
 }
@@ -74,42 +75,56 @@ impl<R> ReplyTo<R> {
     where
         R: Serialize,
     {
-        let asker = self.actors.remote(&self.ask.node, ASK_PATH);
+        let asker = || self.actors.remote(self.ask.node.address(), ASK_PATH);
         let mut payload = self.header();
-        let encoded = raw::encode(&reply, &mut payload);
-        let tell = asker.tell(REPLY, &payload);
+        let encoded = raw::encode(&reply, &mut payload.0);
+        let tell = to_asker(REPLY, &payload);
         match encoded.and_then(|()| frame::check_len(tell.encoded_len())) {
-            Ok(_) => _ = asker.send(&tell, None),
+            Ok(_) if *self.ask.node.address() != self.actors.own && self.queue(&tell) => {}
+            Ok(_) => _ = asker().send(&tell, None),
             Err(error) => {
                 self.refuse(&format!("the reply cannot be sent: {error}"));
-                asker.report_unencoded(&asker.tell(REPLY, &[]), error);
+                asker().report_unencoded(&to_asker(REPLY, &[]), error);
             }
         }
         self.is_spent.store(true, Ordering::Relaxed);
     }
 
     /// Begins the payload of a reply.
-    fn header(&self) -> BytesMut {
-        let mut header = BytesMut::new();
-        header.put_u64(self.ask.process.0);
-        header.put_u64(self.ask.number);
+    fn header(&self) -> Scratch {
+        let mut header = Scratch::new();
+        header.0.put_u64(self.ask.process.0);
+        header.0.put_u64(self.ask.number);
         header
+    }
+
+    /// Returns whether the asker's node has taken `tell` into its lane. Reports nothing, and so needs no [`RemoteActor`].
+    fn queue(&self, tell: &RemoteTellRef<'_>) -> bool {
+        let peer = self.actors.transport.peer_or_self(self.ask.node.address());
+        peer.is_ok_and(|peer| peer.send_over_budget(tell).is_ok())
     }
 
     /// Tells the asker that no reply will come.
     fn refuse(&self, reason: &str) {
         let mut payload = self.header();
-        payload.put_slice(reason.as_bytes());
-        let asker = self.actors.remote(&self.ask.node, ASK_PATH);
-        let tell = asker.tell(NO_REPLY, &payload);
+        payload.0.put_slice(reason.as_bytes());
+        let tell = to_asker(NO_REPLY, &payload);
         // A member could name any number of nodes. If this is not sent, the ask fails at its deadline.
-        if self.ask.node == self.actors.own {
+        if *self.ask.node.address() == self.actors.own {
             let _ = self.actors.on_reply(&tell);
-        } else if self.actors.transport.upgrade().is_some_and(|it| it.has_room_for(&self.ask.node))
+        } else if self
+            .actors
+            .transport
+            .upgrade()
+            .is_some_and(|it| it.has_room_for(self.ask.node.address()))
         {
-            let _ = asker.peer().map(|peer| peer.send_over_budget(&tell));
+            self.queue(&tell);
         }
     }
+}
+
+fn to_asker<'a>(manifest: &'a str, payload: &'a [u8]) -> RemoteTellRef<'a> {
+    RemoteTellRef { target_path: ASK_PATH, manifest, payload, sender_path: None }
 }
 
 impl<R> Drop for ReplyTo<R> {
@@ -123,7 +138,7 @@ impl<R> Drop for ReplyTo<R> {
 
 impl<R> fmt::Debug for ReplyTo<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ReplyTo({})", self.ask.node)
+        write!(f, "ReplyTo({})", self.ask.node.text())
     }
 }
 
@@ -184,9 +199,8 @@ impl Pending {
     }
 
     pub(super) fn reply_to<R>(&self) -> ReplyTo<R> {
-        let node = &self.actors.node;
-        let id =
-            AskId { node: node.address.clone(), process: node.incarnation, number: self.number };
+        let (node, process) = (self.actors.asker.clone(), self.actors.node.incarnation);
+        let id = AskId { node, process, number: self.number };
         ReplyTo::new(id, Arc::clone(&self.actors))
     }
 

@@ -10,8 +10,9 @@ use serde::de::DeserializeOwned;
 use super::Inner;
 use super::incoming::Target;
 use super::mailbox::Mailbox;
+use super::remote::RemoteActor;
 use crate::node_state::NodeState;
-use crate::util::sync::RwLock;
+use crate::util::sync::{Mutex, RwLock};
 
 /// Tells apart the actors that are exposed at one path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -24,6 +25,8 @@ pub(super) struct Exposed {
     /// As in `/user/greeter`.
     pub(super) path: String,
     pub(super) mailbox: Mailbox,
+    /// The remote actor that has sent the latest message. Its next one can share this reference, which is slow to make.
+    pub(super) latest_sender: Mutex<Weak<RemoteActor>>,
     pub(super) node: Arc<NodeState>,
     pub(super) exposed_by: Weak<Inner>,
     /// Set before its watchers are told.
@@ -82,6 +85,7 @@ impl Exposures {
             id: ExposureId(NEXT_ID.fetch_add(1, Ordering::Relaxed)),
             path: path.clone(),
             mailbox: Mailbox::default(),
+            latest_sender: Mutex::default(),
             node: Arc::clone(&exposed_by.node),
             exposed_by: exposed_by.this.clone(),
             is_retired: AtomicBool::new(false),

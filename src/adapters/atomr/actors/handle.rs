@@ -16,10 +16,12 @@ use super::{Inner, split};
 use crate::error::SendError;
 use crate::payload::cbor::Sender;
 use crate::payload::raw;
+use crate::payload::scratch::Scratch;
 use crate::peer::outbound::Refused;
 use crate::peer::shared::refusal;
 use crate::transport::no_peer;
 use crate::wire::address::{Address, AddressError};
+use crate::wire::frame::FrameError;
 
 tokio::task_local! {
     /// The node for which a message is being decoded. The handles in the message send through it.
@@ -95,6 +97,8 @@ pub(super) fn receiver<E: Error>() -> Result<Arc<Inner>, E> {
 #[doc(alias("reference", "ActorRef"))]
 pub struct ActorHandle<M: Send + 'static> {
     typed: ActorRef<M>,
+    /// [`encode`]. Sending through `typed` would allocate twice for each message.
+    encode: fn(&M) -> Result<Scratch, FrameError>,
     pub(super) actor: Arc<RemoteActor>,
     pub(super) actors: Arc<Inner>,
 }
@@ -102,7 +106,8 @@ pub struct ActorHandle<M: Send + 'static> {
 impl<M: Serialize + Send + 'static> ActorHandle<M> {
     pub(super) fn new(actors: &Arc<Inner>, address: &Address, path: &str) -> Self {
         let actor = Arc::new(actors.remote(address, path));
-        Self { typed: typed(Arc::<RemoteActor>::clone(&actor)), actor, actors: Arc::clone(actors) }
+        let typed = typed(Arc::<RemoteActor>::clone(&actor));
+        Self { typed, encode, actor, actors: Arc::clone(actors) }
     }
 
     pub(super) fn at(actors: &Arc<Inner>, path: &str) -> Result<Self, AddressError> {
@@ -145,7 +150,11 @@ impl<M: Serialize + Send + 'static> ActorHandle<M> {
 impl<M: Send + 'static> ActorHandle<M> {
     /// Sends `message`. This never waits and never fails: a message that is lost is [reported](crate::ClusterTransport::on_dead_letter).
     pub fn tell(&self, message: M) {
-        self.typed.tell(message);
+        let tell = |payload| self.actor.tell(type_name::<M>(), payload);
+        match &(self.encode)(&message) {
+            Ok(payload) => _ = self.actor.send(&tell(payload), None),
+            Err(error) => _ = self.actor.report_unencoded(&tell(&[]), error.clone()),
+        }
     }
 
     /// Like [`tell`](Self::tell), and names the actor that [gets replies](super::RemoteActors::sender).
@@ -216,8 +225,8 @@ impl<M: Send + 'static, T: Watchable<M>> Watchable<M> for Arc<T> {
 
 impl<M: Send + 'static> Clone for ActorHandle<M> {
     fn clone(&self) -> Self {
-        let Self { typed, actor, actors } = self;
-        Self { typed: typed.clone(), actor: Arc::clone(actor), actors: Arc::clone(actors) }
+        let (actor, actors) = (Arc::clone(&self.actor), Arc::clone(&self.actors));
+        Self { typed: self.typed.clone(), encode: self.encode, actor, actors }
     }
 }
 

@@ -9,10 +9,14 @@ use serde::de::DeserializeOwned;
 use super::entities::Tag;
 use super::exposure::Exposed;
 use super::mailbox::RealSender;
+use super::remote::RemoteActor;
 use super::sweeper::Sentry;
-use super::{Inner, NO_REPLY, REPLY, STOP, TERMINATED, UNWATCH, WATCH, WITHDRAWN_PATH};
+use super::{
+    ASK_PATH, Inner, NO_REPLY, REPLY, STOP, TERMINATED, UNWATCH, WATCH, WITHDRAWN_PATH, split,
+};
 use crate::messaging::sink::{Arrival, Obstacle, RemoteMessageSink, Undelivered};
 use crate::payload::{cbor, raw};
+use crate::transport::ClusterTransport;
 use crate::wire::address::Address;
 use crate::wire::call::Refusal;
 use crate::wire::frame::RemoteTellRef;
@@ -195,7 +199,8 @@ impl Inner {
                 {
                     return Err(Undelivered(Obstacle::NotYet(wait)));
                 }
-                let sender = sender.map_or(RealSender::None, |sender| self.sender(from, sender));
+                let sender =
+                    sender.map_or(RealSender::None, |sender| self.sender(from, sender, &exposed));
                 exposed.actor.deliver(self, &exposed, &tell, sender, arrival)?;
             }
             (_, _, None) => match others.zip(arrival) {
@@ -204,6 +209,37 @@ impl Inner {
             },
         }
         Ok(())
+    }
+
+    /// The sender of a message from the node at `from`. It may be on any node.
+    fn sender(&self, from: &Address, path: &str, to: &Exposed) -> RealSender {
+        if path == ASK_PATH {
+            return RealSender::None;
+        }
+        let latest = to.latest_sender.lock().upgrade();
+        let is_same = |actor: &Arc<RemoteActor>| actor.target == path && actor.address == *from;
+        if let Some(actor) = latest.filter(is_same) {
+            return RealSender::Remote(actor);
+        }
+        let (address, path) = match path.starts_with('/') {
+            true => (from.clone(), path),
+            false => match split(path) {
+                Ok(split) => split,
+                Err(_) => return RealSender::None,
+            },
+        };
+        if address == self.own {
+            let exposed = self.exposures.get(path);
+            return exposed.map_or(RealSender::None, |it| RealSender::Local(it.actor.untyped()));
+        }
+        // An answer makes the node a known peer, and a member could name any number of nodes.
+        let has_room = |transport: ClusterTransport| transport.has_room_for(&address);
+        if address != *from && !self.transport.upgrade().is_some_and(has_room) {
+            return RealSender::None;
+        }
+        let actor = Arc::new(self.remote(&address, path));
+        *to.latest_sender.lock() = Arc::downgrade(&actor);
+        RealSender::Remote(actor)
     }
 }
 

@@ -124,7 +124,7 @@ impl Exposed {
         tell: &RemoteTellRef<'_>,
         arrival: Option<Arrival<'_>>,
     ) {
-        let bytes = Ticket::of(tell).bytes;
+        let bytes = Ticket::bytes_of(tell);
         let origin = match arrival {
             Some(Arrival { peer, tells }) => {
                 let (number, deferred) = tells.next_deferred();
@@ -162,7 +162,7 @@ impl Exposed {
         tell: &RemoteTellRef<'_>,
         holder: &Arc<Holder>,
     ) -> Option<BoxFuture<'static, ()>> {
-        let bytes = Ticket::of(tell).bytes;
+        let bytes = Ticket::bytes_of(tell);
         if self.has_memory(bytes, holder) {
             return None;
         }

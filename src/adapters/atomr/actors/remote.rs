@@ -17,6 +17,7 @@ use crate::messaging::sink::{Obstacle, Undelivered};
 use crate::messaging::tell::infallible::unqueued;
 use crate::node_state::NodeState;
 use crate::payload::raw;
+use crate::payload::scratch::Scratch;
 use crate::peer::Peer;
 use crate::peer::outbound::Loss;
 use crate::peer::outbound::outboxes::Trace;
@@ -76,8 +77,9 @@ const ENCODED: u32 = u32::MAX - 2;
 /// Gives `actor` the type of its messages.
 pub(super) fn typed<M: Serialize + Send + 'static>(actor: Arc<dyn RemoteRef>) -> ActorRef<M> {
     let serialize = |message: M, sender: Option<ActorPath>| {
-        let (serializer_id, payload) = match encode(&message) {
-            Ok(payload) => (ENCODED, payload),
+        let mut payload = BytesMut::new();
+        let (serializer_id, payload) = match raw::encode(&message, &mut payload) {
+            Ok(()) => (ENCODED, payload.into()),
             Err(FrameError::TooLarge { len, .. }) => (TOO_LARGE, len.to_ne_bytes().into()),
             Err(error) => (NOT_ENCODED, error.to_string().into_bytes()),
         };
@@ -86,10 +88,10 @@ pub(super) fn typed<M: Serialize + Send + 'static>(actor: Arc<dyn RemoteRef>) ->
     ActorRef::from_remote(actor, Arc::new(serialize))
 }
 
-pub(super) fn encode<M: Serialize>(message: &M) -> Result<Vec<u8>, FrameError> {
-    let mut payload = BytesMut::new();
-    raw::encode(message, &mut payload)?;
-    Ok(payload.into())
+pub(super) fn encode<M: Serialize>(message: &M) -> Result<Scratch, FrameError> {
+    let mut payload = Scratch::new();
+    raw::encode(message, &mut payload.0)?;
+    Ok(payload)
 }
 
 impl RemoteActor {

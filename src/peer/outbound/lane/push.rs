@@ -105,10 +105,12 @@ impl TellLane {
     ) -> Result<Pushed, Refused> {
         let (reservation, mut memory) = reservation.unzip();
         let frame_len = frame::check_len(len).map_err(Refused::Frame)?;
-        let len = len + PREFIX;
+        let (count, len, mut encoded) = match tell.batch() {
+            Some(batch) => (batch.count, batch.frames.len(), Some(batch.frames.clone())),
+            None => (1, len + PREFIX, None),
+        };
         let mut queue = self.queue.lock();
-        let mut encoded = None;
-        if len >= SMALL {
+        if len >= SMALL && encoded.is_none() {
             // A mutex is not fair. If a loop of large tells copied under it, all others would block their worker threads until the
             // lane is full. The first check saves the copy of a tell that is refused.
             let missing = self.check_limits(&mut queue, len, limits)?;
@@ -138,22 +140,22 @@ impl TellLane {
             q.granted += reserved.map_or(0, Reservation::keep);
         }
         let is_empty = q.held == 0;
-        if !tell.claim(q.next, is_empty && !q.pace.is_held) {
+        if !tell.claim(q.next + count - 1, is_empty && !q.pace.is_held) {
             self.freed(queue);
             return Err(Refused::Moved);
         }
         if is_empty {
-            q.pace.update(q.acked, q.next + 1);
+            q.pace.update(q.acked, q.next + count);
         }
         if let Some(receipt) = receipt {
             q.receipts.add(q.next, receipt);
         }
         let number = q.next;
         if let Some(target) = tell.window() {
-            q.deferred.count_in_window(number, target);
+            q.deferred.count_in_window(number..number + count, target);
         }
         match encoded {
-            Some(frame) => q.append_large(frame),
+            Some(frames) => q.append_encoded(count, frames),
             None => q.append(tell.tell(), frame_len, len),
         }
         q.held += len;
@@ -161,11 +163,15 @@ impl TellLane {
         let before = q.totals.accepted_bytes;
         q.totals.accepted_bytes += len as u64;
         let units = (q.totals.accepted_bytes / UNIT - before / UNIT) as usize;
+        // Asks have a receipt. Replies and death watch pass all limits and windows.
+        let is_awaited =
+            receipt.is_some() || (limits == Limits::Ignored && tell.window().is_none());
         let wake = match q.writer {
             Writer::Busy => Wake::Nobody,
-            Writer::None if q.next - q.sent > 1 => Wake::Nobody,
+            Writer::Pausing if !is_awaited => Wake::Nobody,
+            Writer::None if number > q.sent => Wake::Nobody,
             Writer::None => Wake::Driver,
-            Writer::Waiting => {
+            Writer::Waiting | Writer::Pausing => {
                 q.writer = Writer::Busy;
                 drop(queue);
                 self.ready.notify_one();

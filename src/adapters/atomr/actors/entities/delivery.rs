@@ -54,7 +54,7 @@ impl Delivery {
         tag: Tag,
         expected: &'static str,
     ) -> Self {
-        let (Arrival { peer, tells }, bytes) = (arrival, Ticket::of(tell).bytes);
+        let (Arrival { peer, tells }, bytes) = (arrival, Ticket::bytes_of(tell));
         let (number, deferred) = tells.next_deferred();
         Self {
             from: Arc::clone(&peer.memory.address),

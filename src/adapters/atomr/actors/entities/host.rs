@@ -316,7 +316,7 @@ fn enqueue(
     tell: &RemoteTellRef<'_>,
     tag: Tag,
 ) -> Result<(), Undelivered> {
-    let (bytes, holder) = (Ticket::of(tell).bytes, &arrival.0.peer.memory.mailboxes);
+    let (bytes, holder) = (Ticket::bytes_of(tell), &arrival.0.peer.memory.mailboxes);
     if has_memory(bytes, holder, || slot.bytes()) {
         slot.push(Delivery::new(arrival, tell, tag, kind.manifest));
         return Ok(());

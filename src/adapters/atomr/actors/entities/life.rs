@@ -4,6 +4,7 @@ use std::any::{Any, type_name};
 use std::marker::PhantomData;
 use std::mem::DropGuard;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use super::delivery::{Cause, Delivery, send_back};
 use super::entity::{Entity, Instance, StartFailure};
 use super::slot::{Next, Order, Slot};
 use crate::node_state::actor_tasks::ActorTask;
-use crate::util::tasks::BoxFuture;
+use crate::util::tasks::{BoxFuture, after};
 use crate::util::text::{MAX_ERROR_BYTES, escape_truncated};
 use crate::wire::control::Fate;
 
@@ -120,6 +121,8 @@ pub(super) async fn run(actors: Arc<Inner>, kind: Arc<Kind>, slot: Arc<Slot>) {
 async fn serve<E: Entity>(mut entity: E, instance: &Instance<E>, idle_timeout: Duration) -> End {
     let Instance { actors, slot, .. } = instance;
     let (host, mut has_taken) = (&actors.entities.host, false);
+    // Postponing a timer takes no lock, unlike starting one.
+    let mut idle = pin!(sleep(idle_timeout));
     loop {
         coop::consume_budget().await;
         // Nothing waits between this check and the handler.
@@ -127,9 +130,13 @@ async fn serve<E: Entity>(mut entity: E, instance: &Instance<E>, idle_timeout: D
         let delivery = match slot.next() {
             Some(Next::Message(delivery)) => delivery,
             Some(Next::Stop) => break,
-            None if timeout(idle_timeout, slot.woken()).await.is_ok() => continue,
             None => {
-                slot.give_order(Order::Finish);
+                idle.as_mut().reset(after(idle_timeout));
+                tokio::select! {
+                    biased;
+                    () = slot.woken() => {}
+                    () = &mut idle => { slot.give_order(Order::Finish); }
+                }
                 continue;
             }
         };
