@@ -9,6 +9,8 @@
 mod actors;
 mod child;
 mod client;
+#[cfg(target_os = "linux")]
+mod delay;
 mod load;
 mod node;
 mod payload;
@@ -80,6 +82,11 @@ fn main() -> Result<()> {
     let options = Options::parse(USAGE);
     let mut report = Report::new("erlang", "Remote actors beside Erlang and ractor");
     report.command("benches/erlang/run");
+    #[cfg(target_os = "linux")]
+    if let Ok(rtt_ms) = std::env::var("RTT_MS") {
+        delay::start(Duration::from_millis(rtt_ms.parse()?))?;
+        report.fact("RTT", format!("{rtt_ms} ms"));
+    }
     harness::run(&options, report, |report| {
         let folder = Folder::new()?;
         let subjects = Subject::ALL.map(Subject::name);
