@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use tokio::sync::watch;
 
@@ -14,7 +13,6 @@ pub(crate) struct Subscriptions {
     unfinished: AtomicU64,
     /// Each subscription of a finite feed holds a receiver.
     finite: watch::Sender<()>,
-    computing_nanos: AtomicU64,
 }
 
 impl Subscriptions {
@@ -26,15 +24,6 @@ impl Subscriptions {
     /// The first step of a shutdown waits until the result is dropped, as for a finite feed.
     pub(crate) fn hold(&self) -> watch::Receiver<()> {
         self.finite.subscribe()
-    }
-
-    pub(crate) fn add_computing_time(&self, took: Duration) {
-        self.computing_nanos.fetch_add(took.as_nanos() as u64, Ordering::Relaxed);
-    }
-
-    /// How long the streams of all feeds have computed during the shutdown.
-    pub(crate) fn computing_time(&self) -> Duration {
-        Duration::from_nanos(self.computing_nanos.load(Ordering::Relaxed))
     }
 
     /// How many the end of the node has interrupted, once it has ended.

@@ -51,10 +51,8 @@ use crate::wire::bidi::Tier;
 /// [shutdown report](crate::ShutdownReport::interrupted_subscriptions) counts the subscription as interrupted.
 /// To make a shutdown wait for the end of the stream, declare the feed [`finite`](Self::finite).
 ///
-/// A stream counts as computing when two polls in a row take more than 20 µs each, unless it has done almost no work or the node's
-/// streams have worked for less than about 25 ms together. On Linux, time for which a thread is preempted is not work. A stream that
-/// computes many items at once, such as a page of rows, usually counts as ready. If it is endless and its subscriber keeps up, it
-/// goes on until it has sent 1 MiB or the shutdown's deadline passes.
+/// The 250 ms count only the time that this subscription's stream and subscriber take, and not the server's other work. So many streams
+/// that compute their items add up, until the shutdown's deadline.
 /// A stream that has just skipped many items of a channel may look empty too early, so the server waits the 250 ms for it too.
 ///
 /// On a slow link, delivering the yielded items takes as long as a few hundred KiB for each busy subscription do. A last item of over

@@ -2,7 +2,6 @@
 //!
 //! * `tasks` has threads, panics, deadlines and cooperative yielding.
 //! * `standby` runs vital tasks on a thread while their runtime is late.
-//! * `preemption` measures the time that a thread has lost to others.
 //! * `sync` has locks that ignore poisoning.
 //! * `lists` prunes lists of weak references.
 //! * `runs` is a set of sequence numbers.
@@ -15,7 +14,6 @@ pub(crate) mod backoff;
 pub(crate) mod hash;
 pub(crate) mod lists;
 pub(crate) mod logging;
-pub(crate) mod preemption;
 pub(crate) mod runs;
 pub(crate) mod standby;
 pub(crate) mod sync;

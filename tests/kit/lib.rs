@@ -2,8 +2,6 @@
 
 #![allow(missing_docs, clippy::new_without_default, reason = "not published")]
 
-#[cfg(target_os = "linux")]
-mod busy_thread;
 #[cfg(feature = "simulation")]
 pub mod crowd;
 pub mod ed25519;
@@ -34,8 +32,6 @@ pub mod trickle;
 mod until;
 mod watchdog;
 
-#[cfg(target_os = "linux")]
-pub use busy_thread::BusyThread;
 pub use events::{dial_failed, down, event, incoming_refused};
 pub use folder::Folder;
 pub use identity::{HOST, identity, new_identity};

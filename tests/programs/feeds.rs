@@ -52,14 +52,14 @@ async fn a_stalled_subscriber_does_not_make_its_stream_hold_a_lock() {
     }
 }
 
-/// `compute` takes at least 5 ms for each item.
-async fn assert_shutdown_soon_ends_a_feed(compute: fn()) {
+#[tokio::test]
+async fn a_shutdown_soon_ends_a_feed_that_computes_its_items() {
     const SLOW: Feed<(), ()> = Feed::new("slow");
     let [client, server] = in_process(Runtime::Current);
     let yielded = Arc::new(AtomicUsize::new(0));
     SLOW.serve_with(&server, Arc::clone(&yielded), move |yielded, _, ()| async move {
         Ok(stream::repeat_with(move || {
-            compute();
+            std::thread::sleep(MS(5));
             yielded.fetch_add(1, Relaxed);
         }))
     })
@@ -71,51 +71,33 @@ async fn assert_shutdown_soon_ends_a_feed(compute: fn()) {
     assert!(received < 200, "{received} items");
 }
 
-#[tokio::test]
-async fn a_shutdown_soon_ends_a_feed_that_computes_its_items() {
-    assert_shutdown_soon_ends_a_feed(|| std::thread::sleep(MS(5))).await;
-}
-
-#[cfg(target_os = "linux")]
-#[tokio::test]
-async fn a_shutdown_soon_ends_a_feed_that_computes_and_is_preempted() {
-    let _busy_thread = kit::BusyThread::start();
-    assert_shutdown_soon_ends_a_feed(|| {
-        std::thread::yield_now();
-        std::thread::sleep(MS(5));
-    })
-    .await;
-    assert_shutdown_soon_ends_a_feed(|| {
-        std::thread::yield_now();
-        let begun = std::time::Instant::now();
-        while begun.elapsed() < MS(5) {}
-    })
-    .await;
-}
-
-#[cfg(target_os = "linux")]
-#[tokio::test]
-async fn a_shutdown_delivers_the_ready_items_of_a_feed_that_is_preempted() {
-    const READY: Feed<(), ()> = Feed::new("ready");
+#[tokio::test(start_paused = true)]
+async fn each_stream_may_compute_for_250_ms_of_a_shutdown() {
+    /// The request has the number of pages, and the milliseconds that each takes. A page has ten items.
+    const PAGES: Feed<(usize, u64), ()> = Feed::new("pages");
     let [client, server] = in_process(Runtime::Current);
-    READY
-        .serve(&server, async |_, ()| {
-            // Twice the time for which a shutdown lets a stream compute. How many items that is depends on the scheduler.
-            let end = std::time::Instant::now() + MS(500);
-            let indices = (0..1000).take_while(move |_| std::time::Instant::now() < end);
-            Ok(stream::iter(indices).map(|index| {
-                if index % 4 != 0 {
-                    std::thread::yield_now();
-                }
-            }))
+    let (start, started) = watch::channel(());
+    PAGES
+        .serve_with(&server, started, async |mut started, _, (pages, millis)| {
+            let page = move |_| {
+                // Moves the clock without yielding, as work does.
+                advance(MS(millis)).now_or_never();
+                stream::repeat(()).take(10)
+            };
+            let items = stream::iter(0..pages).flat_map(page);
+            Ok(async move { started.changed().map(|_| items).await }.flatten_stream())
         })
         .unwrap();
-    let _busy_thread = kit::BusyThread::start();
-    let mut items = READY.subscribe(&client, server.address(), &()).await.unwrap();
-    server.shutdown(30 * SECOND).await;
-    while let Some(item) = items.recv().await {
-        assert_eq!(item, Ok(()));
-    }
+    let requests = [(100, 50), (100, 0), (4, 60), (100, 100)];
+    let feeds =
+        join_all(requests.iter().map(|it| PAGES.subscribe(&client, server.address(), it))).await;
+    start.send(()).unwrap();
+    let report = server.shutdown(30 * SECOND).await;
+    let count = async |feed: Result<Subscription<_>, _>| {
+        feed.unwrap().filter_map(async |item| item.ok()).count().await
+    };
+    assert_eq!(join_all(feeds.into_iter().map(count)).await, [41, 1000, 40, 21]);
+    assert_eq!(report.interrupted_subscriptions, 2);
 }
 
 #[tokio::test(start_paused = true)]

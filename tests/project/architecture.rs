@@ -177,7 +177,6 @@ fn the_pure_modules_know_no_clock_and_no_runtime() {
         "adapters/atomr/cluster/protocol/planning.rs",
         "adapters/atomr/cluster/protocol/quorum.rs",
         "adapters/atomr/cluster/protocol/view.rs",
-        "messaging/rpc/feed/slow_polls.rs",
         "wire/address.rs",
         "typed/group/balancer.rs",
         "typed/group/rendezvous.rs",

@@ -8,7 +8,6 @@ pub(crate) mod demand;
 pub(crate) mod outlet;
 pub(crate) mod pushed;
 pub(crate) mod server;
-mod slow_polls;
 mod source;
 pub(crate) mod taken;
 

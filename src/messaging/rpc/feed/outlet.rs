@@ -12,11 +12,11 @@ use futures_util::StreamExt;
 use futures_util::future::Either;
 use serde::Serialize;
 use tokio::task::{coop, yield_now};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use super::batch::Batch;
 use super::demand::Demand;
-use super::source::{LastItems, Source};
+use super::source::Source;
 use crate::error::CallError;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::node_state::{Load, NodeState, OpenSubscription, SMALL_BATCH_BYTES};
@@ -28,8 +28,6 @@ use crate::wire::items::{Frame, HEADER, Kind};
 /// Returns how the items have ended, or else the error that is still to be sent.
 pub(crate) type Handling = BoxFuture<'static, Result<Result<(), Failure>, CallError>>;
 
-/// How long a shutdown waits for a slow subscriber. Items that flow control permits have no time limit, or a busy host would lose them.
-const GRACE: Duration = Duration::from_millis(250);
 /// How many bytes the last items may take, because an endless stream may always be ready.
 const GRACE_BYTES: u64 = 1 << 20;
 /// A batch ends after a [`TURN`], because the handler's stream may compute each item. After so many items, the clock is read only
@@ -68,25 +66,6 @@ pub(crate) struct Out {
 
 /// The shutdown has ended a subscription before its stream did.
 struct Interrupted;
-
-/// Limits a shutdown's waits for one subscription to [`GRACE`] in all. Between them the server may serve other subscriptions,
-/// and that time does not count.
-#[derive(Default)]
-struct Waits {
-    total: Duration,
-    /// The time for which the subscription's own stream has computed. It counts too, or a slow stream would never be ended.
-    computing_time: Duration,
-}
-
-impl Waits {
-    async fn limit<T>(&mut self, wait: impl Future<Output = T>) -> Result<T, Interrupted> {
-        let begun = Instant::now();
-        let deadline = (begun + GRACE).checked_sub(self.total + self.computing_time);
-        let output = timeout_at(deadline.unwrap_or(begun), wait).await.map_err(|_| Interrupted)?;
-        self.total += begun.elapsed();
-        Ok(output)
-    }
-}
 
 /// Whether a [`Handling`] that has `ended` so was [`Interrupted`].
 pub(crate) fn is_interrupted(ended: &Result<Result<(), Failure>, CallError>) -> bool {
@@ -191,28 +170,23 @@ impl Out {
     /// During a shutdown, sends the items that the stream has ready.
     async fn forward_ready_items<S: Stream<Item = Result<T, E>>, T: Serialize, E: Serialize>(
         &mut self,
-        items: Source<'_, S>,
+        mut items: Source<'_, S>,
     ) -> Result<(), Interrupted> {
         let limit = self.used + GRACE_BYTES;
-        let mut items = LastItems::new(items, Arc::clone(&self.node), Instant::now() + GRACE);
-        let mut waits = Waits::default();
+        items.on_shutdown();
         loop {
             if self.used >= limit {
                 return Err(Interrupted);
             }
-            waits.computing_time = items.computing_time();
-            waits.limit(self.flow_permits()).await?;
+            items.within_allowance(self.flow_permits()).await.ok_or(Interrupted)?;
             self.take_turn().await;
-            waits.limit(self.memory_permits()).await?;
+            items.within_allowance(self.memory_permits()).await.ok_or(Interrupted)?;
             let next = loop {
                 match poll_once(Pin::new(&mut items)).await {
                     Poll::Ready(next) => break next,
                     // Without a budget, even a full channel is pending.
                     Poll::Pending if !coop::has_budget_remaining() => after_ready_tasks().await,
-                    Poll::Pending if items.may_hide_items() => {
-                        break waits.limit(items.next()).await?;
-                    }
-                    Poll::Pending => return Err(Interrupted),
+                    Poll::Pending => break items.hidden_item().await.ok_or(Interrupted)?,
                 }
             };
             if !self.send_batch(next, Pin::new(&mut items), limit).await? {

@@ -1,37 +1,59 @@
-//! Wraps a handler's stream, to tell at a shutdown whether it has more items ready.
+//! Wraps a handler's stream, to limit how long a shutdown waits for its last items.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_core::Stream;
 use futures_util::StreamExt;
 use tokio::task::coop;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
-use super::slow_polls::SlowPolls;
-use crate::node_state::NodeState;
-use crate::util::preemption::ThreadUsage;
+/// How long a shutdown waits for one subscription: for its stream and for its subscriber together. The time that the server spends on
+/// other work does not count, or a busy host would lose items.
+const ALLOWANCE: Duration = Duration::from_millis(250);
 
-/// A handler's stream.
+/// A handler's stream. It is pending for good when it has used up its allowance.
 pub(super) struct Source<'a, S> {
     items: Pin<&'a mut S>,
     /// Whether a poll has used up tokio's budget since the last item. tokio then defers the wakers of the stream's channels, and
     /// merged channels look empty until they are woken.
     has_deferred_wakers: bool,
+    /// What is left of the [`ALLOWANCE`]. `None` before the shutdown.
+    allowance: Option<Duration>,
+    /// During the shutdown: since when the stream has been pending of its own accord.
+    paused_since: Option<Instant>,
 }
 
-impl<'a, S> Source<'a, S> {
+impl<'a, S: Stream> Source<'a, S> {
     pub(super) fn new(items: Pin<&'a mut S>) -> Self {
-        Self { items, has_deferred_wakers: false }
+        Self { items, has_deferred_wakers: false, allowance: None, paused_since: None }
     }
-}
 
-impl<S: Stream> Stream for Source<'_, S> {
-    type Item = S::Item;
+    pub(super) fn on_shutdown(&mut self) {
+        self.allowance = Some(ALLOWANCE);
+    }
 
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<S::Item>> {
+    /// Waits for the subscriber during the shutdown. `None` if the allowance is used up first.
+    pub(super) async fn within_allowance<T>(&mut self, wait: impl Future<Output = T>) -> Option<T> {
+        let (allowance, begun) = (self.allowance?, Instant::now());
+        let output = timeout(allowance, wait).await.ok()?;
+        self.allowance = Some(allowance.saturating_sub(begun.elapsed()));
+        Some(output)
+    }
+
+    /// The next item of a stream that is pending during the shutdown, if it had that ready all the same.
+    pub(super) async fn hidden_item(&mut self) -> Option<Option<S::Item>> {
+        if !self.has_deferred_wakers {
+            return None;
+        }
+        let (allowance, begun) = (self.allowance?, Instant::now());
+        let next = timeout(allowance, self.next()).await.ok()?;
+        self.allowance = Some(allowance.saturating_sub(begun.elapsed()));
+        Some(next)
+    }
+
+    fn poll_items(&mut self, cx: &mut Context<'_>) -> Poll<Option<S::Item>> {
         let next = self.items.as_mut().poll_next(cx);
         self.has_deferred_wakers =
             next.is_pending() && (self.has_deferred_wakers || !coop::has_budget_remaining());
@@ -39,48 +61,21 @@ impl<S: Stream> Stream for Source<'_, S> {
     }
 }
 
-/// A handler's stream during a shutdown. One that yields between its items, or computes them, never runs out. So after the deadline
-/// either makes this pending for good.
-pub(super) struct LastItems<'a, S> {
-    source: Source<'a, S>,
-    node: Arc<NodeState>,
-    deadline: Instant,
-    slow_polls: SlowPolls,
-    is_over: bool,
-}
-
-impl<'a, S> LastItems<'a, S> {
-    pub(super) fn new(source: Source<'a, S>, node: Arc<NodeState>, deadline: Instant) -> Self {
-        Self { source, node, deadline, slow_polls: SlowPolls::default(), is_over: false }
-    }
-
-    /// Whether the stream may have items ready, although it is pending.
-    pub(super) fn may_hide_items(&self) -> bool {
-        self.source.has_deferred_wakers && !self.is_over
-    }
-
-    pub(super) fn computing_time(&self) -> Duration {
-        self.slow_polls.excess()
-    }
-}
-
-impl<S: Stream> Stream for LastItems<'_, S> {
+impl<S: Stream> Stream for Source<'_, S> {
     type Item = S::Item;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<S::Item>> {
-        if self.is_over {
+        let Some(allowance) = self.allowance else { return self.poll_items(cx) };
+        if allowance.is_zero() {
             return Poll::Pending;
         }
-        // A stream without slow polls is spared this cost.
-        let usage = if self.slow_polls.is_empty() { None } else { ThreadUsage::now() };
-        let asked = Instant::now();
-        let next = self.source.poll_next_unpin(cx);
+        let asked = self.paused_since.take().unwrap_or_else(Instant::now);
+        let next = self.poll_items(cx);
         let now = Instant::now();
-        let computed = self.slow_polls.on_poll(now - asked, || usage?.cpu_time_if_preempted());
-        self.node.subscriptions.add_computing_time(computed);
-        let has_paused = next.is_pending() && !self.source.has_deferred_wakers;
-        let is_computing = self.slow_polls.is_computing(self.node.subscriptions.computing_time());
-        self.is_over = now >= self.deadline && (has_paused || is_computing);
+        self.allowance = Some(allowance.saturating_sub(now - asked));
+        if next.is_pending() && !self.has_deferred_wakers {
+            self.paused_since = Some(now);
+        }
         next
     }
 }
