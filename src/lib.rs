@@ -80,6 +80,7 @@
 )]
 
 mod adapters;
+mod admission;
 mod backend;
 mod config;
 mod connection;

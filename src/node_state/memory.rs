@@ -15,10 +15,8 @@
 //! that waits for this very message. So each [`Class`] of messages may also overdraw the account by a little.
 //!
 //! * `holder` has the charges, and `peer` the holders that each peer has. `queue` is the charge of a queue of tells.
-//! * `backstop` pauses running handlers, as the last resort.
 //! * `warning` logs a lasting shortage.
 
-mod backstop;
 mod holder;
 mod peer;
 mod queue;
@@ -30,13 +28,13 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
 
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 
 use crate::config::Config;
+use crate::util::byte_semaphore::ByteSemaphore;
 use crate::util::sync::Mutex;
 use crate::wire::MAX_FRAME;
 use crate::wire::bidi::{MAX_DEPTH, Tier};
-pub(crate) use backstop::{Backstop, pausable};
 pub(crate) use holder::{Charge, Holder};
 pub(crate) use peer::PeerMemory;
 pub(crate) use queue::QueueMemory;
@@ -109,7 +107,7 @@ pub(crate) struct Account {
     level_bytes: u64,
     usage: Arc<Usage>,
     /// One for each [`Class`], in bytes. Nodes share none, because a message of one may wait for a message of another.
-    overdrafts: [Arc<Semaphore>; Class::COUNT],
+    overdrafts: [Arc<ByteSemaphore<1>>; Class::COUNT],
     /// Has a permit if a charge has found no room since the warning last looked.
     denied: Notify,
     /// By address.
@@ -173,7 +171,9 @@ impl Account {
             total,
             level_bytes: (top - total / 3) / TOP_LEVEL as u64,
             usage,
-            overdrafts: std::array::from_fn(|_| Arc::new(Semaphore::new(overdraft_bytes(total)))),
+            overdrafts: std::array::from_fn(|_| {
+                Arc::new(ByteSemaphore::new(overdraft_bytes(total)))
+            }),
             denied: Notify::new(),
             holders: Mutex::default(),
             shared: Mutex::default(),
@@ -207,7 +207,7 @@ impl Account {
         self.used() + bytes <= self.total / 10 * 9
     }
 
-    fn is_little(&self, bytes: u64) -> bool {
+    pub(crate) fn is_little(&self, bytes: u64) -> bool {
         bytes <= self.total / LITTLE_FRACTION
     }
 

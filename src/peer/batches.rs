@@ -10,8 +10,8 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::caller_link::DynCallerLink;
-use super::limits::Held;
-use super::permits::Permit;
+use crate::admission::held::Held;
+use crate::admission::permits::Permit;
 use crate::error::{AssociationError, CallError};
 use crate::telemetry::stats::LinkStats;
 use crate::util::sync::Mutex;

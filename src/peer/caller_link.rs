@@ -4,12 +4,11 @@ use std::sync::{Arc, Once};
 
 use tokio::sync::watch;
 
-use super::limits::{stream_permits, streams_from_peer};
-use super::permits::{Permit, Pool, Sizes};
+use crate::admission::permits::{Permit, Pool, Sizes};
+use crate::admission::streams::{lower_limit_of_peer, permit_of_peer};
 use crate::backend::{BackendLink, DynLink, ReceiveHalf, SendHalf, StreamMonitor, Traffic};
 use crate::config::Config;
 use crate::error::AssociationError;
-use crate::node_state::decisions::log_decision;
 use crate::telemetry::stats::ConnectionInfo;
 use crate::util::tasks::BoxFuture;
 use crate::wire::address::Address;
@@ -23,8 +22,8 @@ pub(crate) trait DynCallerLink: Send + Sync {
 
     fn closed(&self) -> BoxFuture<'_, AssociationError>;
 
-    /// The peer's limit on calls, if it is lower than ours. `permits` gets that limit, so that later calls wait there.
-    fn call_limit(&self, permits: &Pool) -> Option<&Pool>;
+    /// Gives `permits` the limits on calls that suit both nodes. Returns whether the peer's are lower than this node's.
+    fn limit_calls(&self, permits: &Pool) -> bool;
 
     /// Opens the stream of a call, or of a batch.
     fn open_call(&self) -> BoxFuture<'_, Result<CallStream, AssociationError>>;
@@ -38,32 +37,6 @@ pub(crate) trait DynCallerLink: Send + Sync {
 }
 
 pub(crate) type CallStream = (Box<dyn SendHalf>, Box<dyn ReceiveHalf>);
-
-/// Waits for a permit of one of the peer's limits, unless `link` ends first.
-pub(crate) async fn admit(
-    link: &dyn DynCallerLink,
-    peer: &Address,
-    limit: Option<&Pool>,
-    tier: Tier,
-) -> Result<Option<Permit>, AssociationError> {
-    let Some(pool) = limit else { return Ok(None) };
-    // Boxed, to keep the future of every call small.
-    Box::pin(async {
-        let log_wait = || {
-            log_decision!(
-                %peer,
-                state = pool.describe(tier, None),
-                "an outgoing call or stream waits for the peer's lower limit"
-            );
-        };
-        tokio::select! {
-            biased;
-            permit = pool.acquire_or_report(tier, log_wait) => Ok(Some(permit)),
-            reason = async { link.closed().await } => Err(reason),
-        }
-    })
-    .await
-}
 
 /// A byte stream of any backend.
 pub(crate) struct RawStream {
@@ -90,12 +63,11 @@ pub(crate) struct CallerLink<L: BackendLink> {
     link: L,
     lanes: u8,
     window: u64,
-    /// The peer's limits, where they are lower than ours. What exceeds them waits here, because at the peer it would take
-    /// the QUIC streams that other tiers need.
-    calls: Option<Pool>,
+    /// The peer's limit on streams, if it is lower than ours.
     streams: Option<Pool>,
     /// The limits on calls that suit both nodes.
     call_permits: Sizes,
+    has_lower_call_limit: bool,
     resized: Once,
     /// Keeps the link open while a caller has this.
     user: watch::Receiver<()>,
@@ -118,13 +90,12 @@ impl<L: BackendLink> CallerLink<L> {
             theirs.spare_calls.min(own.spare_calls),
         );
         let own_permits = Sizes::of_calls(own.max_calls, own.spare_calls);
-        let streams = streams_from_peer(theirs.max_streams);
         Self {
             link,
             lanes: hello.lanes,
             window: hello.stream_window,
-            calls: (call_permits != own_permits).then(|| Pool::new(call_permits)),
-            streams: (streams < own.max_streams).then(|| Pool::new(stream_permits(streams))),
+            has_lower_call_limit: call_permits != own_permits,
+            streams: lower_limit_of_peer(own.max_streams, theirs.max_streams),
             call_permits,
             resized: Once::new(),
             user,
@@ -146,9 +117,9 @@ impl<L: BackendLink> DynCallerLink for CallerLink<L> {
         Box::pin(self.link.closed())
     }
 
-    fn call_limit(&self, permits: &Pool) -> Option<&Pool> {
+    fn limit_calls(&self, permits: &Pool) -> bool {
         self.resized.call_once(|| permits.resize(self.call_permits));
-        self.calls.as_ref()
+        self.has_lower_call_limit
     }
 
     fn open_call(&self) -> BoxFuture<'_, Result<CallStream, AssociationError>> {
@@ -164,7 +135,14 @@ impl<L: BackendLink> DynCallerLink for CallerLink<L> {
         tier: Tier,
     ) -> BoxFuture<'a, Result<Opened, AssociationError>> {
         Box::pin(async move {
-            let permit = admit(self, peer, self.streams.as_ref(), tier).await?;
+            let permit = match &self.streams {
+                None => None,
+                Some(limit) => tokio::select! {
+                    biased;
+                    permit = permit_of_peer(limit, peer, tier) => Some(permit),
+                    reason = self.closed() => return Err(reason),
+                },
+            };
             let (mut out, arriving) = self.link.open_bidi().await?;
             out.set_traffic(Traffic::ByteStream);
             let raw = RawStream::new(&self.link, (out, arriving));

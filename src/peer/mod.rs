@@ -3,13 +3,12 @@
 //! * `shared` ties the state of one peer together, `status` says whether it is connected, and `connecting` waits until it is.
 //! * `outbound` queues tells and gossip, and `inbound` has the positions of received tells. `windows` feeds the lanes from the
 //!   outboxes of actors.
-//! * `limits`, `permits`, `batches` and `watchdog` keep track of calls and byte streams, and `backlog` of those that a
-//!   quorum has left behind.
+//! * `batches` and `watchdog` keep track of calls. What they wait for is in [`admission`](crate::admission).
 //! * `negotiated_link` is the connection for lanes and servers, and `caller_link` is the same for callers.
 //! * `resumption` is what remains of a departed client that may come back.
 //! * `context` decides when the peer gets this node's context.
-//! * `pipeline` has the steps of every request, `transfers` orders large messages on a saturated link, and `deadlock` finds tell
-//!   handlers that wait for each other. All peers of a node share these three.
+//! * `pipeline` has the steps of every request, and `deadlock` finds tell handlers that wait for each other. All peers of a node
+//!   share these two.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -31,22 +30,18 @@ use crate::wire::lane::Lane;
 use inbound::activity::MadeIn;
 use status::Status;
 
-pub(crate) mod backlog;
 pub(crate) mod batches;
 pub(crate) mod caller_link;
 mod connecting;
 mod context;
 pub(crate) mod deadlock;
 pub(crate) mod inbound;
-pub(crate) mod limits;
 pub(crate) mod negotiated_link;
 pub(crate) mod outbound;
-pub(crate) mod permits;
 pub(crate) mod pipeline;
 pub(crate) mod resumption;
 pub(crate) mod shared;
 pub(crate) mod status;
-pub(crate) mod transfers;
 pub(crate) mod watchdog;
 pub(crate) mod windows;
 

@@ -40,11 +40,12 @@ mod ticket;
 
 /// The locks and notifications that a lane uses. Tests replace them with those of a concurrency checker.
 mod sync {
-    pub(super) use tokio::sync::{AcquireError, Notify, Semaphore, SemaphorePermit};
+    pub(super) use tokio::sync::{AcquireError, Notify, Semaphore};
 
     pub(super) use crate::util::sync::{Mutex, MutexGuard};
 }
 
+use crate::util::byte_semaphore;
 use crate::wire::frame::CHUNK;
 pub(crate) use budget::{Budget, PeerBudget};
 pub(crate) use gossip::GossipQueue;

@@ -25,12 +25,12 @@ use self::gate::Changed;
 use self::intercept::{Failure, Interceptor, Subject};
 use self::stats::{Measured, MethodStats, Side};
 use self::table::{Entry, RequestKind, Slot};
+use crate::admission::DEFAULT_TIMEOUT;
+use crate::admission::transfers::Transfers;
 use crate::error::CallError;
 use crate::node_state::NodeState;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
-use crate::peer::limits::DEFAULT_TIMEOUT;
-use crate::peer::transfers::Transfers;
 use crate::util::tasks::{after, has_passed, until};
 use crate::wire::bidi::{MAX_DEPTH, Tier};
 

@@ -13,12 +13,14 @@ use super::batches::Batches;
 use super::context::SentContext;
 use super::deadlock::Detector;
 use super::inbound::{Fault, Inbound};
-use super::limits::Limits;
 use super::outbound::outboxes::Outboxes;
 use super::outbound::{Budget, GossipQueue, Loss, PeerBudget, Refused, TellLane, TellLanes};
 use super::pipeline::Pipeline;
 use super::resumption::DriverHistory;
 use super::status::Status;
+use super::watchdog::Watchdog;
+use crate::admission::incoming::Caller;
+use crate::admission::limits::Limits;
 use crate::error::SendError;
 use crate::node_state::NodeState;
 use crate::node_state::log_limit::LogLimit;
@@ -83,6 +85,7 @@ pub(crate) struct PeerCore {
     pub(crate) memory: Arc<PeerMemory>,
     /// `None` until there is a call to or from the peer, because most peers have none.
     limits: OnceLock<Box<Limits>>,
+    watchdog: OnceLock<Arc<Watchdog>>,
     pub(crate) batches: Batches,
     /// Each call or stream that waits for a connection holds a clone.
     pub(super) awaiting_link: Arc<()>,
@@ -141,6 +144,7 @@ impl PeerCore {
             )),
             memory,
             limits: OnceLock::new(),
+            watchdog: OnceLock::new(),
             batches: Batches::default(),
             awaiting_link: Arc::default(),
             wake: Notify::new(),
@@ -282,7 +286,11 @@ impl PeerCore {
     }
 
     pub(crate) fn limits(&self) -> &Limits {
-        self.limits.get_or_init(|| Box::new(Limits::new(&self.node, &self.address)))
+        self.limits.get_or_init(|| Box::new(Limits::new(&self.node, &self.memory, &self.address)))
+    }
+
+    pub(crate) fn watchdog(&self) -> &Arc<Watchdog> {
+        self.watchdog.get_or_init(|| Watchdog::new(&self.node.application))
     }
 
     /// `None` if there has been no call or byte stream.
@@ -292,6 +300,16 @@ impl PeerCore {
 
     pub(crate) fn call_stats(&self) -> CallStats {
         self.limits_in_use().map(Limits::stats).unwrap_or_default()
+    }
+}
+
+impl Caller for PeerCore {
+    fn limits(&self) -> &Limits {
+        self.limits()
+    }
+
+    fn rtt(&self) -> Duration {
+        self.rtt()
     }
 }
 

@@ -26,6 +26,9 @@ use crate::util::tasks::after;
 #[derive(Clone)]
 pub struct Network(Arc<Mutex<State>>);
 
+// Its state is valid wherever a panic can occur.
+impl std::panic::RefUnwindSafe for Network {}
+
 struct State {
     seed: u64,
     pipes: Vec<Running>,

@@ -10,11 +10,11 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{ClusterTransport, Inner, OwnRuntime};
+use crate::admission::limits::Limits;
 use crate::config::Runtime;
 use crate::connection::registry::Registry;
 use crate::node_state::NodeState;
 use crate::peer::Peer;
-use crate::peer::limits::Limits;
 use crate::telemetry::event::LostReason;
 use crate::telemetry::stats::{Lost, ShutdownReport};
 use crate::util::tasks::{after, on_thread, start_thread};

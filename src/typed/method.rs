@@ -12,12 +12,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{MethodError, declaration};
+use crate::admission::incoming::MethodLimit;
 use crate::error::{CallError, HandlerExists};
 use crate::messaging::rpc::call::handler::{CallHandler, Response};
 use crate::messaging::rpc::call::{Attempts, Call};
 use crate::payload::cbor;
 use crate::peer::Peer;
-use crate::peer::pipeline::table::{Entry, MethodLimit, RequestKind};
+use crate::peer::pipeline::table::{Entry, RequestKind};
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::util::tasks::{poll_budget, use_budget};
 use crate::wire::address::Address;

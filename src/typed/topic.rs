@@ -17,13 +17,13 @@ use tokio::time::timeout_at;
 
 pub use self::gossip::GossipTopic;
 use super::declaration;
+use crate::admission::DEFAULT_TIMEOUT;
 use crate::error::{AssociationError, CallError, HandlerExists, SendError};
 use crate::messaging::tell::dead_letters::DeadLetter;
 use crate::messaging::tell::flush::Unconfirmed;
 use crate::messaging::tell::handler::Handler;
 use crate::payload::cbor;
 use crate::payload::scratch::Scratch;
-use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::outbound::LostTell;
 use crate::peer::pipeline::intercept::Outcome;
 use crate::peer::status::Choice;

@@ -2,7 +2,7 @@
 //!
 //! * `tasks` has threads, panics, deadlines and cooperative yielding.
 //! * `standby` runs vital tasks on a thread while their runtime is late.
-//! * `sync` has locks that ignore poisoning.
+//! * `sync` has locks without poisoning, and `byte_semaphore` limits bytes in flight.
 //! * `lists` prunes lists of weak references.
 //! * `runs` is a set of sequence numbers.
 //! * `backoff` spreads retries.
@@ -11,6 +11,7 @@
 //! * `logging` serves programs that use `log`.
 
 pub(crate) mod backoff;
+pub(crate) mod byte_semaphore;
 pub(crate) mod hash;
 pub(crate) mod lists;
 pub(crate) mod logging;

@@ -13,7 +13,7 @@ use std::{io, thread};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::{coop, yield_now};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::util::sync::Mutex;
 
@@ -252,6 +252,17 @@ impl Pulse {
         let now = Instant::now();
         let late = now.duration_since(std::mem::replace(&mut self.0, now)).saturating_sub(period);
         if late > STANDSTILL { late } else { Duration::ZERO }
+    }
+}
+
+/// Waits until `progress` has stayed the same for a whole `period`.
+pub(crate) async fn standstill<T: PartialEq>(period: Duration, progress: impl Fn() -> T) {
+    loop {
+        let before = progress();
+        sleep(period).await;
+        if progress() == before {
+            return;
+        }
     }
 }
 

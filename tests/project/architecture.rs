@@ -145,8 +145,9 @@ fn threads_are_started_where_a_refusal_is_an_error() {
 }
 
 #[test]
-fn only_the_locks_handle_poisoning() {
-    assert_eq!(naming("PoisonError"), ["util/sync.rs"]);
+fn no_lock_can_be_poisoned() {
+    assert_eq!(naming("PoisonError"), [""; 0]);
+    assert_eq!(naming("lock().unwrap()"), [""; 0]);
 }
 
 /// Otherwise tokio picks a ready branch at random, and a seed does not repeat a simulation.
@@ -234,6 +235,34 @@ fn the_pure_modules_know_no_clock_and_no_runtime() {
     for needle in ["Instant::now", ".elapsed()", "SystemTime", "tokio::"] {
         let naming = naming(needle);
         assert!(naming.iter().all(|file| !pure.contains(&&**file)), "{needle} {naming:?}");
+    }
+}
+
+/// They may name tokio's type for a time, because their callers run on its clock.
+#[test]
+fn the_decisions_of_admission_read_no_clock() {
+    let pure = [
+        "rules",
+        "permits/brake",
+        "permits/estimates",
+        "permits/queue",
+        "permits/queue/load",
+        "transfers/judge",
+    ];
+    for file in pure.map(|name| format!("admission/{name}.rs")) {
+        let (_, code) = CODE.iter().find(|(name, _)| *name == file).expect(&file);
+        let code = code.replace("use tokio::time::Instant;", "");
+        for needle in ["Instant::now", ".elapsed()", "SystemTime", "tokio::", ".await"] {
+            assert!(!code.contains(needle), "{file} has {needle}");
+        }
+    }
+}
+
+#[test]
+fn only_admission_makes_a_call_wait() {
+    for needle in [".acquire_or_report(", ".admit(tier", "Class::Request(tier)", "shed_by("] {
+        let naming = naming(needle);
+        assert!(naming.iter().all(|file| file.starts_with("admission/")), "{needle} {naming:?}");
     }
 }
 

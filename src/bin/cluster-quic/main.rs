@@ -19,10 +19,6 @@ mod proxy;
 mod report;
 mod secret;
 mod stop;
-// The library keeps its locks private.
-#[allow(dead_code)]
-#[path = "../../util/sync.rs"]
-mod sync;
 mod target;
 mod visitor;
 mod words;

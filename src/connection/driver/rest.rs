@@ -6,10 +6,10 @@
 use std::future::pending;
 
 use super::Driver;
+use crate::admission::limits::Limits;
 use crate::backend::{Backend, BackendLink};
 use crate::config::OnExpiry;
 use crate::node_state::NodeState;
-use crate::peer::limits::Limits;
 use crate::telemetry::event::Carrier;
 
 /// A driver that waits for its connection's next packet instead of the next tick.

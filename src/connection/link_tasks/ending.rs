@@ -7,11 +7,11 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{LinkTasks, Shared};
+use crate::admission::DEFAULT_TIMEOUT;
 use crate::backend::BackendLink;
 use crate::config::OnExpiry;
 use crate::error::AssociationError;
 use crate::identity::has_expired;
-use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::wire::control::GoodbyeReason;
 
 /// How often the certificate behind a replaced connection is checked.

@@ -13,12 +13,12 @@ use tokio::time::sleep;
 use tracing::{Instrument, Span};
 
 use super::{Shared, bidi, spans, work};
+use crate::admission::limits::bidi_streams;
 use crate::backend::BackendLink;
 use crate::error::AssociationError;
 use crate::messaging::gossip;
 use crate::messaging::tell::{self, acks};
 use crate::peer::inbound::stream::{ControlReader, Intake};
-use crate::peer::limits::bidi_streams;
 use crate::peer::negotiated_link::Starts;
 use crate::util::standby::cover;
 use crate::util::sync::Mutex;

@@ -1,6 +1,5 @@
 //! [`Call`]: an RPC to a peer.
 
-mod admission;
 mod attempt;
 pub(crate) mod batch;
 mod client;
@@ -8,9 +7,8 @@ mod exchange;
 pub(crate) mod handler;
 mod join;
 mod large;
-mod response;
+pub(crate) mod response;
 pub(crate) mod server;
-mod throttle;
 pub(crate) mod trace;
 
 use std::fmt;
@@ -29,13 +27,14 @@ use tokio::time::Instant;
 
 use self::client::Options;
 use self::exchange::{CallResult, Exchange, Progress};
+use crate::admission::DEFAULT_TIMEOUT;
+use crate::admission::calls::CallsOfName;
 use crate::error::{CallError, Limit};
 use crate::payload::cbor::Oversize;
 use crate::payload::context::CallContext;
 use crate::payload::raw;
 use crate::peer::Peer;
 use crate::peer::batches::{Reply, Ticket};
-use crate::peer::limits::{CallsOfName, DEFAULT_TIMEOUT};
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::stats::Measured;
 use crate::peer::pipeline::table::RequestKind;
@@ -252,7 +251,7 @@ impl<A> Call<A> {
         &self,
         call: impl FnOnce(Progress) -> F,
     ) -> Running {
-        Running::Exchange(Exchange::new(&self.peer.0.limits().watchdog, |progress| {
+        Running::Exchange(Exchange::new(self.peer.0.watchdog(), |progress| {
             Box::pin(call(progress))
         }))
     }

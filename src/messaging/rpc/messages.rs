@@ -7,10 +7,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 use tokio::io::ReadBuf;
 use tokio::runtime::Handle;
 
+use crate::admission::held::Held;
 use crate::backend::{BidiError, ReceiveHalf, SendHalf};
 use crate::node_state::NodeState;
 use crate::node_state::buffers::Buffers;
-use crate::peer::limits::Held;
 use crate::util::tasks::run_unlocked;
 use crate::wire::frame::CHUNK;
 

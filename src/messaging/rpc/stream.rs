@@ -16,13 +16,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, timeout_at};
 
 use super::messages::write_all;
+use crate::admission::DEFAULT_TIMEOUT;
 use crate::backend::{BackendLink, SendHalf, Traffic};
 use crate::error::{CallError, StreamError};
 use crate::node_state::decisions::log_decision;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
 use crate::peer::caller_link::RawStream;
-use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::table::RequestKind;
@@ -185,15 +185,7 @@ impl Peer {
         let limits = &peer.limits().streams;
         let state = || limits.opened.describe(tier, None);
         let opened = async {
-            let log_wait = || {
-                log_decision!(
-                    peer = %peer.address,
-                    name = &*name,
-                    state = state(),
-                    "an outgoing stream waits for a permit"
-                );
-            };
-            let permit = limits.opened.acquire_or_report(tier, log_wait).await;
+            let permit = limits.permit_to_open(&peer.address, &name, tier).await;
             let charge = peer.memory.open_stream().await;
             let mut tried = None;
             loop {

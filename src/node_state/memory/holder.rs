@@ -4,10 +4,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Notify;
 
-use super::{Account, Class, MESSAGE_FRACTION, Need, TOP_LEVEL, Usage, overdraft_bytes};
+use super::{Account, Class, MESSAGE_FRACTION, Need, TOP_LEVEL, Usage};
 use crate::node_state::decisions::log_decision;
+use crate::util::byte_semaphore::BytePermit;
 use crate::util::text::escape_truncated;
 use crate::wire::address::Address;
 
@@ -35,7 +36,7 @@ pub(super) struct Name {
 pub(crate) struct Charge {
     holder: Arc<Holder>,
     bytes: u64,
-    overdraft: Option<OwnedSemaphorePermit>,
+    overdraft: Option<BytePermit<1>>,
 }
 
 /// Counts in [`Usage::waiters`].
@@ -193,20 +194,20 @@ impl Holder {
         account.nearly_full_at() + account.total / 32 / steps * smallness
     }
 
-    pub(super) fn is_overfull(&self) -> bool {
+    pub(crate) fn is_overfull(&self) -> bool {
         self.account.usage.used.load(SeqCst) > self.overfull_at()
     }
 
     /// Waits until it is not [overfull](Self::is_overfull). Cancel-safe.
-    pub(super) async fn relieved(&self) {
+    pub(crate) async fn relieved(&self) {
         self.wait_below(|| self.overfull_at(), || (!self.is_overfull()).then_some(())).await;
     }
 
     /// Like [`reserve`](Self::reserve), but returns `None` where that would wait.
     pub(crate) fn try_reserve(self: &Arc<Self>, class: Class, len: usize) -> Option<Charge> {
         self.try_charge(len as u64).or_else(|| {
-            let (overdraft, permits) = self.overdraft(class, len);
-            Some(self.overdraw(len, overdraft.try_acquire_many_owned(permits).ok()?))
+            let overdraft = &self.account.overdrafts[class.index()];
+            Some(self.overdraw(len, overdraft.try_acquire(overdraft.at_most_all(len))?))
         })
     }
 
@@ -217,23 +218,17 @@ impl Holder {
         }
         // Boxed, to keep the future of every message small.
         Box::pin(async {
-            let (overdraft, permits) = self.overdraft(class, len);
+            let overdraft = &self.account.overdrafts[class.index()];
             tokio::select! {
                 biased;
                 charge = self.charge_when_free(len as u64) => charge,
-                Ok(permit) = overdraft.acquire_many_owned(permits) => self.overdraw(len, permit),
+                permit = overdraft.acquire(overdraft.at_most_all(len)) => self.overdraw(len, permit),
             }
         })
         .await
     }
 
-    /// The overdraft of `class`, and how many of its permits a message of `len` bytes takes.
-    fn overdraft(&self, class: Class, len: usize) -> (Arc<Semaphore>, u32) {
-        let permits = len.min(overdraft_bytes(self.account.total));
-        (Arc::clone(&self.account.overdrafts[class.index()]), permits as u32)
-    }
-
-    fn overdraw(self: &Arc<Self>, len: usize, permit: OwnedSemaphorePermit) -> Charge {
+    fn overdraw(self: &Arc<Self>, len: usize, permit: BytePermit<1>) -> Charge {
         let mut charge = self.charge(len as u64);
         charge.overdraft = Some(permit);
         charge

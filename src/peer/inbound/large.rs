@@ -1,33 +1,28 @@
 //! Limits how much memory large frames from one peer take.
 
-use std::fmt;
 use std::sync::Arc;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use crate::util::byte_semaphore::{BytePermit, ByteSemaphore};
 
 /// The capacity that all lanes from one peer share for large frames. A frame gets its capacity when it begins to
 /// arrive, and gives it back when the handler has finished with it. Without this limit every lane could hold a
 /// frame of the largest size.
 #[derive(Debug, Clone)]
 pub(crate) struct LargeFrames {
-    /// Counted in units of [`GRAIN`] bytes.
-    capacity: Arc<Semaphore>,
-    all: u32,
+    capacity: Arc<ByteSemaphore<GRAIN>>,
     /// Frames up to this length are not large. They need no capacity here.
     above: usize,
 }
 
 /// The capacity of one large frame. Dropping it gives the capacity back.
-pub(crate) type Grant = OwnedSemaphorePermit;
+pub(crate) type Grant = BytePermit<GRAIN>;
 
 /// The unit in which the capacity is counted, in bytes.
 const GRAIN: usize = 1024;
 
 impl LargeFrames {
     pub(crate) fn new(above: usize, bytes: usize) -> Self {
-        let all = u32::try_from(bytes / GRAIN).unwrap_or(u32::MAX);
-        let all = all.min(u32::try_from(Semaphore::MAX_PERMITS).unwrap_or(u32::MAX));
-        Self { capacity: Arc::new(Semaphore::new(all as usize)), all, above }
+        Self { capacity: Arc::new(ByteSemaphore::new(bytes)), above }
     }
 
     /// Waits for capacity for a frame of `len` bytes. Calls are served in order. Returns `None` if the frame is not
@@ -36,24 +31,7 @@ impl LargeFrames {
         if len <= self.above {
             return None;
         }
-        // The semaphore is never closed.
-        Arc::clone(&self.capacity).acquire_many_owned(self.grains(len)).await.ok()
-    }
-
-    /// Whether a large frame of `len` bytes would get its capacity at once.
-    pub(crate) fn has_capacity(&self, len: usize) -> bool {
-        self.capacity.available_permits() >= self.grains(len) as usize
-    }
-
-    fn grains(&self, len: usize) -> u32 {
-        u32::try_from(len.div_ceil(GRAIN)).unwrap_or(u32::MAX).min(self.all)
-    }
-}
-
-impl fmt::Display for LargeFrames {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let all = self.all as usize;
-        write!(f, "{} of {} bytes", (all - self.capacity.available_permits()) * GRAIN, all * GRAIN)
+        Some(self.capacity.acquire(self.capacity.at_most_all(len)).await)
     }
 }
 

@@ -9,41 +9,25 @@
 use std::sync::Arc;
 
 use super::CHUNK;
-use super::sync::{AcquireError, Semaphore, SemaphorePermit};
+use super::byte_semaphore::{BytePermit, ByteSemaphore};
 use crate::error::BudgetScope;
 use crate::node_state::memory::Holder;
 
-#[derive(Debug)]
-pub(crate) struct Budget {
-    grants: usize,
-    free: Semaphore,
-}
-
-impl Budget {
-    pub(crate) fn new(bytes: usize) -> Self {
-        let grants = bytes / CHUNK;
-        Self { grants, free: Semaphore::new(grants) }
-    }
-
-    /// How many bytes are reserved.
-    pub(crate) fn used(&self) -> usize {
-        (self.grants - self.free.available_permits()) * CHUNK
-    }
-}
+pub(crate) type Budget = ByteSemaphore<CHUNK>;
 
 /// What all lanes to one peer may reserve together. The node's budget limits it too.
 #[derive(Debug)]
 pub(crate) struct PeerBudget {
-    peer: Budget,
+    peer: Arc<Budget>,
     node: Arc<Budget>,
     pub(super) memory: Arc<Holder>,
 }
 
 /// Grants from both budgets. Dropping them gives them back.
 #[derive(Debug)]
-pub(crate) struct Reservation<'a> {
-    peer: SemaphorePermit<'a>,
-    node: SemaphorePermit<'a>,
+pub(crate) struct Reservation {
+    peer: BytePermit<CHUNK>,
+    node: BytePermit<CHUNK>,
 }
 
 impl PeerBudget {
@@ -53,52 +37,46 @@ impl PeerBudget {
     }
 
     pub(crate) fn charged_to(memory: &Arc<Holder>, bytes: usize, node: &Arc<Budget>) -> Self {
-        Self { peer: Budget::new(bytes), node: Arc::clone(node), memory: Arc::clone(memory) }
+        Self {
+            peer: Arc::new(Budget::new(bytes)),
+            node: Arc::clone(node),
+            memory: Arc::clone(memory),
+        }
     }
 
     /// Whether the peer holds more than twice as much of the node's budget as is free. Then its backlogs must not grow. So however
     /// many peers do not drain, a part stays free for the others.
     pub(crate) fn is_over_share(&self) -> bool {
-        let free = self.node.free.available_permits() * CHUNK;
-        self.peer.used() > free * 2
+        self.peer.used() > self.node.free() * 2
     }
 
     /// Reserves capacity for `bytes`, or returns which budget is used up.
-    pub(crate) fn try_reserve(&self, bytes: usize) -> Result<Reservation<'_>, BudgetScope> {
-        let grants = grants(bytes);
-        let peer = self.peer.free.try_acquire_many(grants).map_err(|_| BudgetScope::Peer)?;
-        let node = self.node.free.try_acquire_many(grants).map_err(|_| BudgetScope::Node)?;
+    pub(crate) fn try_reserve(&self, bytes: usize) -> Result<Reservation, BudgetScope> {
+        let peer = self.peer.try_acquire(bytes).ok_or(BudgetScope::Peer)?;
+        let node = self.node.try_acquire(bytes).ok_or(BudgetScope::Node)?;
         Ok(Reservation { peer, node })
     }
 
     /// Waits for capacity for `bytes`. It asks the node's budget last. So a sender that waits for its peer's budget
     /// takes nothing from other peers.
-    pub(crate) async fn reserve(&self, bytes: usize) -> Result<Reservation<'_>, AcquireError> {
-        let grants = grants(bytes);
-        let peer = self.peer.free.acquire_many(grants).await?;
-        let node = self.node.free.acquire_many(grants).await?;
-        Ok(Reservation { peer, node })
+    pub(crate) async fn reserve(&self, bytes: usize) -> Reservation {
+        let peer = self.peer.acquire(bytes).await;
+        let node = self.node.acquire(bytes).await;
+        Reservation { peer, node }
     }
 
     /// Takes back grants of `bytes` that a lane has [kept](Reservation::keep).
     pub(crate) fn give_back(&self, bytes: usize) {
-        self.peer.free.add_permits(bytes / CHUNK);
-        self.node.free.add_permits(bytes / CHUNK);
+        self.peer.give_back(bytes);
+        self.node.give_back(bytes);
     }
 }
 
-impl Reservation<'_> {
+impl Reservation {
     /// Hands the grants to a lane, which must give them back with [`PeerBudget::give_back`]. Returns their
     /// bytes.
     pub(crate) fn keep(self) -> usize {
-        let grants = self.node.num_permits();
-        self.peer.forget();
-        self.node.forget();
-        grants * CHUNK
+        self.peer.keep();
+        self.node.keep()
     }
-}
-
-/// How many grants `bytes` need. The result fits, because a frame's length has 32 bits.
-fn grants(bytes: usize) -> u32 {
-    u32::try_from(bytes.div_ceil(CHUNK)).unwrap_or(u32::MAX)
 }

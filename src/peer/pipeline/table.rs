@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+use crate::admission::incoming::MethodLimit;
 use crate::error::{HandlerExists, HandlerId};
 use crate::payload::grpc::service_of;
-use crate::peer::permits::{Pool, Sizes};
 use crate::util::sync::RwLock;
 
 /// The kind of an [`Intercepted`](crate::Intercepted) request.
@@ -70,22 +70,6 @@ pub(crate) struct Entry<H> {
     /// Each response of its calls that is charged to the node's memory holds a receiver.
     pub(crate) unsent: watch::Sender<()>,
     pub(crate) handler: H,
-}
-
-/// A method's `max_concurrency`, for all peers together.
-pub(crate) struct MethodLimit {
-    pub(crate) running: Pool,
-    /// Beside a backlog, a large request is read only with one of these. There are twice as many, so that the next requests arrive
-    /// while the handlers run.
-    pub(crate) reading: Pool,
-}
-
-impl MethodLimit {
-    pub(crate) fn new(limit: u32) -> Self {
-        let [running, reading] =
-            [limit, limit.saturating_mul(2)].map(Sizes::exactly).map(Pool::new);
-        Self { running, reading }
-    }
 }
 
 impl<H> Entry<H> {

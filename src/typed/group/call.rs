@@ -11,10 +11,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Group, OpenStream};
+use crate::admission::DEFAULT_TIMEOUT;
 use crate::error::CallError;
 use crate::messaging::rpc::call::{Attempts, FailFast};
 use crate::payload::cbor;
-use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::pipeline::nesting;
 use crate::peer::status::Choice;
 use crate::typed::stream::encode_request;

@@ -12,10 +12,10 @@ use tokio::sync::oneshot;
 use tokio::task;
 use tokio::time::sleep;
 
+use crate::admission::DEFAULT_TIMEOUT;
 use crate::backend::StreamMonitor;
 use crate::error::CallError;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
-use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::typed::MethodError;
 use crate::typed::frames::encode_value;
 use crate::typed::group::LastSend;

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use atomr_cluster::{GossipPdu, GossipTransport, Member, MemberStatus, VectorClock};
 use atomr_core::actor::Address as AtomrAddress;
 use cluster_quic::{Address, ClusterTransport, Gossip, PeerState};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{Receiver, UnboundedSender};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::probes::{Asker, Probes, is_announcement};
-use crate::sync::Mutex;
 
 /// The time between two probes. Each goes to the next member, so that a large cluster costs no more than a small
 /// one.

@@ -11,6 +11,7 @@ use atomr_cluster::{
 use atomr_core::actor::Address as AtomrAddress;
 use cluster_quic::atomr::{JoinError, down_lost_members, join_through};
 use cluster_quic::{Address, ClusterTransport, Config, Events, gossip_inbox};
+use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::{sleep, timeout};
 
@@ -19,7 +20,6 @@ use super::credentials::Credentials;
 use super::gossip::Gossiping;
 use super::sample::Sample;
 use crate::failure::Failure;
-use crate::sync::Mutex;
 
 /// How often the daemon gossips.
 const GOSSIP: Duration = Duration::from_millis(500);

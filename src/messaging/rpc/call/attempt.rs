@@ -1,4 +1,4 @@
-//! The steps of an outgoing call: it takes a permit, sends its request alone or in a batch, and reads the response.
+//! The steps of an outgoing call that was admitted: it sends its request alone or in a batch, and reads the response.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,20 +10,19 @@ use tokio::time::Instant;
 use super::batch::client::Client;
 use super::exchange::Progress;
 use super::response::{explain, read_prefix, receive_after, receive_response};
+use crate::admission::calls::CallsOfName;
+use crate::admission::held::Held;
+use crate::admission::outgoing::OutgoingCall;
+use crate::admission::permits::Permit;
 use crate::backend::{BidiError, ReceiveHalf, SendHalf, Traffic};
 use crate::error::{AssociationError, CallError, Limit};
 use crate::messaging::rpc::messages::{parts_of, write_all};
-use crate::node_state::decisions::log_decision;
 use crate::peer::PeerCore;
 use crate::peer::batches::{Reply, Terms, Ticket};
-use crate::peer::caller_link::{CallStream, DynCallerLink, admit};
-use crate::peer::limits::{CallLimits, CallsOfName, Held};
-use crate::peer::permits::Permit;
+use crate::peer::caller_link::{CallStream, DynCallerLink};
 use crate::wire::batch::MAX_MESSAGE;
 use crate::wire::bidi::{Kind, Tier};
-use crate::wire::call::{
-    CONTINUE, HEADER_BYTES, Priority, is_success, read_response, set_time_left,
-};
+use crate::wire::call::{CONTINUE, HEADER_BYTES, is_success, read_response, set_time_left};
 use crate::wire::frame::{CHUNK, PREFIX};
 use crate::wire::message::Message;
 
@@ -33,16 +32,10 @@ const SLOW_CALL: Duration = Duration::from_millis(25);
 
 /// A call that is being made.
 pub(super) struct Attempt {
-    /// `None` once it is being sent.
-    pub(super) request: Option<Held>,
+    pub(super) call: OutgoingCall,
     pub(super) typed: bool,
-    pub(super) tier: Tier,
-    pub(super) deadline: Instant,
-    pub(super) priority: Option<Priority>,
     /// The error if the deadline passes now.
     pub(super) on_timeout: CallError,
-    /// The limit behind a `TooMany` now.
-    pub(super) limit: Limit,
     pub(super) progress: Progress,
 }
 
@@ -62,44 +55,6 @@ impl Drop for Timed<'_> {
 }
 
 impl Attempt {
-    /// Waits for a permit, and for capacity if the request is large. Fails if the call is shed.
-    pub(super) async fn admit(
-        &mut self,
-        limits: &CallLimits,
-        of_name: &Arc<CallsOfName>,
-        request: Message,
-    ) -> Result<Permit, CallError> {
-        let large_since = (request.len() > CHUNK).then(Instant::now);
-        let tier = self.tier;
-        let log_wait = move || {
-            log_decision!(
-                peer = %limits.peer,
-                method = &*of_name.name,
-                state = limits.permits.describe(tier, Some(of_name.id)),
-                "holding back an outgoing call"
-            );
-        };
-        let permit =
-            limits.permits.admit(tier, of_name.id, self.deadline, self.priority, log_wait).await;
-        let permit = permit.ok_or(CallError::TooMany)?;
-        if permit.is_spare() {
-            self.tier = Tier::Spare;
-        }
-        self.limit = Limit::LargeRequests;
-        let link_wait = large_since.map(|since| permit.queue_for_link(since, self.deadline));
-        self.request = Some(limits.hold(self.tier, request, of_name, &permit).await);
-        if link_wait.is_some_and(|wait| !wait.may_send()) {
-            return Err(CallError::TooMany);
-        }
-        Ok(permit)
-    }
-
-    /// The peer cannot queue a call for which it has no memory. An excess call then waits here, and is sent again.
-    pub(super) fn copy_if_excess(&self, permit: &Permit) -> Option<Box<Message>> {
-        let request = self.request.as_ref().filter(|_| permit.is_excess)?;
-        Some(Box::new(request.message.clone()))
-    }
-
     /// Sends the request over `link`, and waits for the response.
     pub(super) async fn send(
         &mut self,
@@ -108,11 +63,7 @@ impl Attempt {
         of_name: &CallsOfName,
         permit: &Permit,
     ) -> Result<Bytes, CallError> {
-        let limits = &peer.limits().outgoing;
-        (self.on_timeout, self.limit) = (CallError::TooMany, Limit::MaxCalls);
-        let admitted =
-            admit(&**link, &peer.address, link.call_limit(&limits.permits), self.tier).await;
-        let _permit = admitted.map_err(CallError::ConnectionLost)?;
+        (self.on_timeout, self.call.limit) = (CallError::TooMany, Limit::MaxCalls);
         let started = self.start(peer, link, of_name, permit).await?;
         let _timed = Timed(of_name, Instant::now());
         let response = match started {
@@ -122,7 +73,7 @@ impl Attempt {
             Started::InBatch(ticket) => ticket.await?,
         };
         conclude(response, of_name).map_err(|(error, limit)| {
-            self.limit = limit;
+            self.call.limit = limit;
             error
         })
     }
@@ -136,7 +87,7 @@ impl Attempt {
         link: &dyn DynCallerLink,
         permit: &Permit,
     ) -> Reply {
-        let tier = self.tier;
+        let tier = self.call.tier;
         let may_be_refused = is_large(&request.message);
         let expects_continue =
             may_be_refused && tier != Tier::Reserved && peer.limits().expects_continue();
@@ -165,7 +116,7 @@ impl Attempt {
         let is_reset = matches!(error, BidiError::Reset(_));
         match explain(error, link).await {
             // The deadline's timer does not fire while the caller's runtime is blocked.
-            AssociationError::Protocol(_) if is_reset && Instant::now() >= self.deadline => {
+            AssociationError::Protocol(_) if is_reset && Instant::now() >= self.call.deadline => {
                 Err(CallError::DeadlinePassed)
             }
             reason => Err(CallError::ConnectionLost(reason)),
@@ -184,7 +135,7 @@ impl Attempt {
         for mut part in parts {
             if let Some(left) = header.take_if(|left| *left < part.len()) {
                 // No handler can run without the rest.
-                (self.on_timeout, self.limit) = (CallError::TooMany, Limit::PeerLargeRequests);
+                (self.on_timeout, self.call.limit) = (CallError::TooMany, Limit::PeerLargeRequests);
                 write_all(out, part.split_to(left)).await?;
                 match read_prefix(arriving).await? {
                     CONTINUE => self.on_timeout = CallError::DeadlinePassed,
@@ -206,8 +157,11 @@ impl Attempt {
         permit: &Permit,
     ) -> Result<Started, CallError> {
         let (batches, outgoing) = (&peer.batches, &peer.limits().outgoing);
-        let cost =
-            self.request.as_ref().and_then(|request| cost(&request.message, of_name, self.tier));
+        let cost = self
+            .call
+            .request
+            .as_ref()
+            .and_then(|request| cost(&request.message, of_name, self.call.tier));
         let mut room = None;
         if peer.node.config.call_batches
             && let Some(cost) = cost
@@ -231,7 +185,7 @@ impl Attempt {
             Client { batch, out, arriving }.spawn(&peer.node);
             return Ok(Started::InBatch(ticket));
         }
-        if self.tier == Tier::Reserved {
+        if self.call.tier == Tier::Reserved {
             out.set_traffic(Traffic::ReservedCall);
         }
         Ok(Started::Alone(call.0, (out, arriving)))
@@ -240,16 +194,16 @@ impl Attempt {
     /// Completes the request, which counts as sent from now on. `None` if the deadline has passed.
     fn take_request(&mut self, peer: &PeerCore, permit: &Permit) -> Option<(Held, Terms)> {
         let is_across_runtimes = peer.node.is_across_runtimes();
-        let (now, Self { tier, typed, deadline, .. }) = (Instant::now(), &*self);
+        let now = Instant::now();
         let terms = Terms {
             permit: Arc::clone(permit),
-            tier: *tier,
-            typed: *typed,
+            tier: self.call.tier,
+            typed: self.typed,
             is_across_runtimes,
-            deadline: *deadline,
+            deadline: self.call.deadline,
         };
         // A timeout polls its future before its timer.
-        let mut request = self.request.take_if(|_| now < terms.deadline)?;
+        let mut request = self.call.request.take_if(|_| now < terms.deadline)?;
         self.progress.on_sent();
         stamp(&mut request.message, terms.tier, permit, now, terms.deadline);
         self.on_timeout = CallError::DeadlinePassed;

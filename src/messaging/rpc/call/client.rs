@@ -11,11 +11,13 @@ use tokio::time::Instant;
 use super::FailFast;
 use super::attempt::{Attempt, is_large};
 use super::exchange::Progress;
+use crate::admission::DEFAULT_TIMEOUT;
+use crate::admission::calls::CallsOfName;
+use crate::admission::outgoing::{OutgoingCall, Setback};
 use crate::error::{AssociationError, CallError, Limit};
 use crate::node_state::decisions::log_decision;
 use crate::payload::context::CallContext;
 use crate::peer::PeerCore;
-use crate::peer::limits::{CallsOfName, DEFAULT_TIMEOUT};
 use crate::peer::status::Choice;
 use crate::util::tasks::{after, until};
 use crate::wire::bidi::Tier;
@@ -53,11 +55,10 @@ pub(super) async fn run(
     let deadline = context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT));
     let (priority, began) = (context.priority, Instant::now());
     let is_large = is_large(&request);
-    let (on_timeout, limit) = (CallError::TooMany, Limit::MaxCalls);
-    let mut call =
-        Attempt { request: None, typed, tier, deadline, priority, on_timeout, limit, progress };
+    let call = OutgoingCall { request: None, tier, deadline, priority, limit: Limit::MaxCalls };
+    let mut attempt = Attempt { call, typed, on_timeout: CallError::TooMany, progress };
     let watched = (fail_fast != FailFast::Never).then_some((peer, choice));
-    let until_sent = (fail_fast == FailFast::UntilSent).then(|| call.progress.clone());
+    let until_sent = (fail_fast == FailFast::UntilSent).then(|| attempt.progress.clone());
     let state = || peer.limits().outgoing.permits.describe(tier, Some(of_name.id));
     let result = until(
         Some(deadline),
@@ -71,8 +72,12 @@ pub(super) async fn run(
             }
             let limits = &peer.limits().outgoing;
             limits.count.fetch_add(1, Ordering::Relaxed);
-            let admitted =
-                unless_unreachable(pin!(call.admit(limits, of_name, request)), watched, None).await;
+            let admitted = unless_unreachable(
+                pin!(attempt.call.admit(limits, of_name, request)),
+                watched,
+                None,
+            )
+            .await;
             let mut permit = admitted.map_err(unreachable)??;
             if permit.has_waited() {
                 log_decision!(
@@ -83,58 +88,58 @@ pub(super) async fn run(
                     "an outgoing call has waited for a permit"
                 );
             }
-            let mut copy = call.copy_if_excess(&permit);
+            let mut copy = attempt.call.copy_if_excess(&permit);
             let mut tried = None;
             loop {
-                call.on_timeout = CallError::NotConnected(None);
+                attempt.on_timeout = CallError::NotConnected(None);
                 let link = unless_unreachable(pin!(peer.link(tried.as_ref())), watched, None).await;
                 let link = link.map_err(unreachable)?.map_err(|_| CallError::ShuttingDown)?;
-                let result = unless_unreachable(
-                    pin!(call.send(peer, &link, of_name, &permit)),
-                    watched.map(|_| (peer, Choice::OnlyThisPeer)),
-                    Some(&|| until_sent.as_ref().is_some_and(Progress::is_sent)),
-                )
-                .await;
-                let sent = call.request.is_none();
-                let result = result.map_err(|reason| CallError::Unreachable { reason, sent })?;
-                let lacks_memory =
-                    matches!(result, Err(CallError::TooMany)) && call.limit == Limit::TotalMemory;
-                if let Some(request) = copy.take_if(|_| lacks_memory) {
-                    permit.apply_brake();
-                    log_decision!(
-                        peer = %peer.address,
-                        method = &*of_name.name,
-                        state = state(),
-                        "an outgoing call waits again, because the peer has no memory for it"
-                    );
-                    drop(permit);
-                    call.on_timeout = CallError::TooMany;
-                    let admitted = unless_unreachable(
-                        Box::pin(async {
-                            limits.permits.release_of_excess().await;
-                            call.admit(limits, of_name, *request).await
-                        })
-                        .as_mut(),
-                        watched,
-                        None,
+                let mut setback = None;
+                if link.limit_calls(&limits.permits) {
+                    setback = attempt.call.check_limit(&permit);
+                }
+                let setback = if let Some(setback) = setback {
+                    // It may have borrowed a spare permit, of which the peer has fewer too.
+                    attempt.call.tier = tier;
+                    setback
+                } else {
+                    let result = unless_unreachable(
+                        pin!(attempt.send(peer, &link, of_name, &permit)),
+                        watched.map(|_| (peer, Choice::OnlyThisPeer)),
+                        Some(&|| until_sent.as_ref().is_some_and(Progress::is_sent)),
                     )
                     .await;
-                    permit = admitted.map_err(unreachable)??;
-                    copy = call.copy_if_excess(&permit);
-                    continue;
-                }
-                // If the connection ended before the request was sent, wait for the next one.
-                if sent || !matches!(result, Err(CallError::ConnectionLost(_))) {
-                    return result;
-                }
-                tried = Some(Arc::downgrade(&link));
+                    let sent = attempt.call.request.is_none();
+                    let result =
+                        result.map_err(|reason| CallError::Unreachable { reason, sent })?;
+                    match (result, copy.take()) {
+                        (Err(CallError::TooMany), Some(request))
+                            if attempt.call.limit == Limit::TotalMemory =>
+                        {
+                            Setback::NoMemory(request)
+                        }
+                        // The connection has ended before the request was sent, so wait for the next one.
+                        (Err(CallError::ConnectionLost(_)), kept) if !sent => {
+                            (tried, copy) = (Some(Arc::downgrade(&link)), kept);
+                            continue;
+                        }
+                        (result, _) => return result,
+                    }
+                };
+                attempt.on_timeout = CallError::TooMany;
+                let mut again =
+                    Box::pin(attempt.call.admit_again(limits, of_name, permit, setback));
+                let admitted = unless_unreachable(again.as_mut(), watched, None).await;
+                drop(again);
+                permit = admitted.map_err(unreachable)??;
+                copy = attempt.call.copy_if_excess(&permit);
             }
         }),
     )
     .await;
-    result.unwrap_or(Err(call.on_timeout)).map_err(|error| {
+    result.unwrap_or(Err(attempt.on_timeout)).map_err(|error| {
         let lacked_capacity = matches!(error, CallError::TooMany | CallError::DeadlinePassed);
-        if is_large && lacked_capacity && call.progress.is_sent() {
+        if is_large && lacked_capacity && attempt.progress.is_sent() {
             peer.limits().on_large_failure();
         }
         // Long polls look the same while all of them time out, and on tonic's transport those hold nothing back.
@@ -144,16 +149,16 @@ pub(super) async fn run(
         let status = peer.status();
         match error {
             // The calls in flight wait for a connection themselves.
-            CallError::TooMany if status.link.is_none() && !call.progress.is_sent() => {
+            CallError::TooMany if status.link.is_none() && !attempt.progress.is_sent() => {
                 CallError::NotConnected(status.why_not_connected())
             }
             CallError::TooMany => {
                 // It has waited behind requests that the peer has no memory for.
-                let is_memory = call.limit == Limit::LargeRequests
+                let is_memory = attempt.call.limit == Limit::LargeRequests
                     && status.link.as_ref().is_some_and(|link| link.backend().peer_lacks_memory());
                 drop(status);
-                let limit = if is_memory { Limit::TotalMemory } else { call.limit };
-                if call.progress.is_sent() {
+                let limit = if is_memory { Limit::TotalMemory } else { attempt.call.limit };
+                if attempt.progress.is_sent() {
                     log_shed_by_peer(peer, of_name, limit);
                 } else {
                     log_decision!(
@@ -162,14 +167,14 @@ pub(super) async fn run(
                         ?limit,
                         waited = ?began.elapsed(),
                         time_left = ?(deadline - Instant::now()),
-                        state = match call.limit {
+                        state = match attempt.call.limit {
                             Limit::LargeRequests => peer.limits().outgoing.describe_capacity(tier),
                             _ => state(),
                         },
                         "shedding an outgoing call"
                     );
                 }
-                call.progress.on_limit(limit);
+                attempt.progress.on_limit(limit);
                 CallError::TooMany
             }
             CallError::NotConnected(_) => CallError::NotConnected(status.why_not_connected()),

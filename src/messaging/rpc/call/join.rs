@@ -10,11 +10,12 @@ use tokio::time::Instant;
 use super::FailFast;
 use super::attempt::{cost, stamp};
 use super::client::Options;
+use crate::admission::calls::CallsOfName;
+use crate::admission::held::Held;
 use crate::config::Runtime;
 use crate::payload::context::CallContext;
 use crate::peer::PeerCore;
 use crate::peer::batches::{Terms, Ticket};
-use crate::peer::limits::{CallsOfName, Held};
 use crate::peer::status::Choice;
 use crate::wire::bidi::Tier;
 use crate::wire::message::Message;
@@ -38,11 +39,7 @@ pub(super) fn try_join(
         FailFast::UntilSent => peer.why_unreachable(Choice::AnyMember).is_some(),
         FailFast::Always => true,
     };
-    if !is_at_home
-        || may_fail_fast
-        || !peer.is_ready(&batch.link)
-        || batch.link.call_limit(&outgoing.permits).is_some()
-    {
+    if !is_at_home || may_fail_fast || !peer.is_ready(&batch.link) {
         return None;
     }
     let deadline = context.deadline()?;

@@ -7,7 +7,6 @@ use std::future::poll_fn;
 use std::mem::take;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -16,26 +15,28 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
-use super::admission::{Admission, Unanswered};
 use super::handler::{CallHandler, Response};
-use super::large::{Large, Received};
-use super::throttle::{Clearance, Throttle, send_response};
+use super::large::Large;
+use super::response::send_response;
 use super::trace;
+use crate::admission::backstop::pausable;
+use crate::admission::held::Held;
+use crate::admission::incoming::{Admission, Unanswered};
+use crate::admission::permits::Permit;
+use crate::admission::request::{LargeRequest, Received};
+use crate::admission::response::{Clearance, Throttle};
+use crate::admission::transfers::Flow;
 use crate::backend::{BackendLink, ReceiveHalf, SendHalf, Traffic};
 use crate::config::Runtime;
 use crate::error::{CallError, Limit};
 use crate::messaging::rpc::messages::{receive, receive_message};
 use crate::node_state::NodeState;
-use crate::node_state::decisions::log_decision;
-use crate::node_state::memory::{Class, SMALL_MESSAGE, pausable};
+use crate::node_state::memory::SMALL_MESSAGE;
 use crate::peer::Peer;
-use crate::peer::limits::Held;
 use crate::peer::negotiated_link::NegotiatedLink;
-use crate::peer::permits::Permit;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::table::{Entry, RequestKind};
 use crate::peer::pipeline::{Pipeline, nesting};
-use crate::peer::transfers::Flow;
 use crate::util::logging::unfiltered_span;
 use crate::util::tasks::{after, until};
 use crate::wire::bidi::Tier;
@@ -43,7 +44,6 @@ use crate::wire::call::{
     CONTINUE, Header, LIST, Refusal, Request, read_header, read_request, refuse,
 };
 use crate::wire::context::MAX_CONTEXT;
-use crate::wire::flow::INITIAL_WINDOW;
 use crate::wire::frame::CHUNK;
 use crate::wire::message::Message;
 
@@ -171,24 +171,11 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
             Box::pin(source.discard()).await?;
             return Some((refusal, None));
         }
-        let limits = &peer.limits().incoming;
-        limits.count.fetch_add(1, Ordering::Relaxed);
-        let log_wait = || {
-            log_decision!(
-                peer = %peer.address,
-                state = limits.permits.describe(tier, None),
-                "an incoming call waits for the caller's earlier calls"
-            );
-        };
-        let permit = limits.permits.acquire_or_report(tier, log_wait).await;
+        let permit = peer.limits().incoming.permit(tier).await;
         let request = match source {
             Source::Read(message) => Received { message, memory: None, slot: None },
             Source::Stream(mut arriving, len) => {
-                let memory = match len as u64 {
-                    // The call's admission covers it.
-                    ..=INITIAL_WINDOW => None,
-                    _ => Some(peer.memory.requests.reserve(Class::Request(tier), len).await),
-                };
+                let memory = peer.memory.admit_request(tier, len).await;
                 let message =
                     receive_message(&mut arriving, &[], len, &peer.node.buffers).await.ok()?;
                 Received { message, memory, slot: None }
@@ -214,7 +201,7 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
         let entry = name.and_then(|name| self.callee.handler(name));
         let deadline = arrived.checked_add(time_left).unwrap_or_else(|| after(time_left));
         let method = name.unwrap_or_default();
-        let admission = Admission { peer: &negotiated.peer, method, deadline, priority };
+        let admission = Admission { peer: &*negotiated.peer, method, deadline, priority };
         let limit = entry.as_ref().and_then(|entry| entry.limit.as_ref());
         let unanswered = match name.is_some_and(|name| name != LIST) && entry.is_none() {
             true => CallError::NoHandler.into(),
@@ -226,8 +213,8 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
                     deadline,
                 );
                 let holder = of_name.requests(&negotiated.peer.memory);
-                match large.receive(&header, (admission, self.tier), limit, holder, transfer).await
-                {
+                let request = LargeRequest { admission, tier: self.tier, limit, holder, transfer };
+                match large.receive(&header, request, &negotiated.peer.node.buffers).await {
                     Ok(request) => return Some(Ok(request)),
                     Err(unanswered) => unanswered,
                 }
@@ -265,7 +252,7 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
             let span = unfiltered_span!(parent: &negotiated.span, "call", name = &*name);
             trace::set_parent(&span, &extensions.trace);
             let throttle = Throttle {
-                peer,
+                limits: peer.limits(),
                 responses: &callee.pipeline().responses,
                 unsent: &entry.unsent,
                 name: &name,
@@ -274,7 +261,7 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
             };
             let mut clearance = Clearance::default();
             if entry.limit.is_some() || throttle.may_wait() {
-                let admission = Admission { peer, method: &name, deadline, priority };
+                let admission = Admission { peer: &**peer, method: &name, deadline, priority };
                 clearance = Box::pin(throttle.admit(admission, entry.limit.as_ref())).await?;
                 entry = callee.handler(&name).ok_or(CallError::NoHandler)?;
             }
@@ -300,7 +287,7 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
                 call.handle(&callee, entry).await
             });
             let method = entry.registration.name.as_deref().unwrap_or_default();
-            Admission { peer, method, deadline, priority }.dispatched(job).await
+            Admission { peer: &**peer, method, deadline, priority }.dispatched(job).await
         };
         let (response, outcome) = match served.await {
             Ok((response, outcome)) => (Some(response), outcome),
@@ -329,7 +316,7 @@ impl Admitted {
         let peer = &negotiated.peer;
         let unsent = entry.unsent.clone();
         let throttle = Throttle {
-            peer,
+            limits: peer.limits(),
             responses: &callee.pipeline().responses,
             unsent: &unsent,
             name,
@@ -340,7 +327,7 @@ impl Admitted {
             Some(running) => running.start(Instant::now(), deadline),
             // Any number of calls may have been dispatched before the first of them has made its response.
             None if peer.node.config.runtime == Runtime::Isolated && clearance.memory.is_none() => {
-                let admission = Admission { peer, method: name, deadline, priority: None };
+                let admission = Admission { peer: &**peer, method: name, deadline, priority: None };
                 clearance.memory = throttle.memory(admission).await?;
             }
             None => {}

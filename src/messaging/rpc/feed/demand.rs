@@ -14,9 +14,10 @@ use tokio::sync::{OwnedMutexGuard, Semaphore, watch};
 use tokio::time::sleep;
 
 use super::taken::Feedback;
+use crate::admission::backstop::Backstop;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::node_state::decisions::log_decision;
-use crate::node_state::memory::{Backstop, Charge, Class};
+use crate::node_state::memory::{Charge, Class};
 use crate::util::sync::Mutex;
 use crate::wire::items::{Frame, Kind};
 

@@ -14,11 +14,11 @@ use tokio::time::timeout;
 
 use super::outlet::{Handling, Out};
 use super::server::send_items;
+use crate::admission::DEFAULT_TIMEOUT;
 use crate::backend::BackendLink;
 use crate::error::{CallError, StreamError};
 use crate::messaging::rpc::stream::ByteStream;
 use crate::messaging::rpc::typed_stream::frames::{self, FrameReader};
-use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::{Peer, PeerCore};
 

@@ -43,7 +43,8 @@ pub(crate) async fn serve(
         Box::new(Tally { subscriber, feed, delays_shutdown, yielded: Arc::default(), feedback })
     });
     let handle = |mut out: Box<Out>| {
-        out.demand = Some(Demand::new(Arc::clone(&feedback), Arc::clone(&from.0.memory.feeds)));
+        out.demand =
+            Some(Demand::new(Arc::clone(&feedback), Arc::clone(&from.0.limits().streams.feeds)));
         out.yielded = tally.as_ref().map(|tally| Arc::clone(&tally.yielded));
         let run = |entry: Arc<Entry<FeedHandler>>, from| (entry.handler.handle)(from, request, out);
         let subject = (RequestKind::Feed, &*name);

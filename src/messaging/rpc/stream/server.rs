@@ -13,6 +13,9 @@ use tracing::Instrument;
 
 use super::handler::Unaccepted;
 use super::{ByteStream, Owner, Ties};
+use crate::admission::DEFAULT_TIMEOUT;
+use crate::admission::permits::Permit;
+use crate::admission::streams::StreamLimits;
 use crate::backend::{BackendLink, BidiError, Ends, SendHalf, StreamMonitor, Traffic};
 use crate::error::CallError;
 use crate::messaging::rpc::messages::receive;
@@ -21,10 +24,9 @@ use crate::node_state::memory::Charge;
 use crate::peer::PeerCore;
 use crate::peer::caller_link::RawStream;
 use crate::peer::inbound::Fault;
-use crate::peer::limits::{DEFAULT_TIMEOUT, StreamLimits};
 use crate::peer::negotiated_link::NegotiatedLink;
-use crate::peer::permits::Permit;
 use crate::peer::pipeline::nesting;
+use crate::util::tasks::standstill;
 use crate::wire::bidi::{MAX_OPENING, Tier, read_opening};
 use crate::wire::flow::INITIAL_WINDOW;
 use crate::wire::items::{FEED_STREAM, GRPC_STREAMS};
@@ -162,7 +164,7 @@ impl<L: BackendLink> Arrived<L> {
                 () = run => {}
             }
             drop(charge);
-            incoming.update_limit();
+            incoming.limits().update_limit();
         };
         application.spawn(task.in_current_span());
     }
@@ -181,46 +183,17 @@ impl Incoming {
         &self.peer.limits().streams
     }
 
-    /// Sets the limit of the peer's handlers, and returns it. Before memory runs out and streams are refused, a lower limit makes
-    /// them wait for a handler, which slows their senders down.
-    fn update_limit(&self) -> u32 {
-        let config = &self.peer.node.config;
-        let limit = match self.peer.memory.has_many_streams() {
-            true => config.reduced_max_streams,
-            false => config.max_streams,
-        };
-        self.limits().fit(limit);
-        limit
-    }
-
     fn report(&self, error: &str) {
         self.peer.report(Fault::Stream { name: self.name.clone(), error: error.into() });
     }
 
     /// Waits for a handler's permit. `None` if the stream is to be refused.
     async fn admit(&self, link: &impl BackendLink) -> Option<Permit> {
-        let limits = self.limits();
-        let is_lowered = self.update_limit() < self.peer.node.config.max_streams;
-        if is_lowered && limits.detached.try_acquire(Tier::OUTERMOST).is_none() {
-            // Abandoned handlers must not keep the memory from new streams.
-            limits.evict.notify_one();
-        }
-        let tier = if is_lowered && self.opener_retries { Tier::Spare } else { self.tier };
-        if let Some(permit) = limits.accepted.try_acquire(tier) {
-            return Some(permit);
-        }
-        log_decision!(
-            peer = %self.peer.address,
-            name = self.name,
-            state = limits.accepted.describe(tier, None),
-            "holding back an incoming stream"
-        );
-        let stalled = standstill(DEFAULT_TIMEOUT, || limits.accepted.granted());
+        let Self { peer, name, tier, opener_retries, .. } = self;
         let cancelled = async { Arc::clone(&self.monitor).ends().await.receiving };
         tokio::select! {
             biased;
-            permit = limits.accepted.acquire(tier) => Some(permit),
-            () = stalled => None,
+            permit = self.limits().permit_to_handle(&peer.address, name, *tier, *opener_retries) => permit,
             Err(_) = cancelled => None,
             _ = link.closed() => None,
         }
@@ -312,17 +285,6 @@ impl Incoming {
                 their streams; await `ByteStream::closed`",
             ),
             () = self.peer.node.shutting_down(), if upload.is_none() => sleep(CLEAN_UP).await,
-        }
-    }
-}
-
-/// Waits until `progress` has stayed the same for a whole `period`.
-async fn standstill<T: PartialEq>(period: Duration, progress: impl Fn() -> T) {
-    loop {
-        let before = progress();
-        sleep(period).await;
-        if progress() == before {
-            return;
         }
     }
 }

@@ -100,7 +100,7 @@ impl TellLane {
         tell: &impl Claim,
         len: usize,
         limits: Limits,
-        reservation: Option<(Reservation<'_>, Charge)>,
+        reservation: Option<(Reservation, Charge)>,
         receipt: Option<&Receipt>,
     ) -> Result<Pushed, Refused> {
         let (reservation, mut memory) = reservation.unzip();
@@ -219,7 +219,7 @@ impl TellLane {
         q: &mut Queue,
         missing: usize,
         limits: Limits,
-    ) -> Result<Option<Reservation<'_>>, Refused> {
+    ) -> Result<Option<Reservation>, Refused> {
         match self.shared.try_reserve(missing) {
             Err(scope) if limits.has_budgets() => {
                 q.totals.refused_full += 1;
@@ -269,14 +269,14 @@ impl TellLane {
             }
             tokio::select! {
                 biased;
-                reserved = &mut reserving, if !lane_is_full => reservation = Some(reserved?),
+                reserved = &mut reserving, if !lane_is_full => reservation = Some(reserved),
                 () = progress => {}
             }
         }
     }
 
-    async fn reserve(&self, len: usize) -> Result<(Reservation<'_>, Charge), AcquireError> {
-        let grants = self.shared.reserve(len).await?;
-        Ok((grants, self.shared.memory.reserve(Class::QueuedTell, len).await))
+    async fn reserve(&self, len: usize) -> (Reservation, Charge) {
+        let grants = self.shared.reserve(len).await;
+        (grants, self.shared.memory.reserve(Class::QueuedTell, len).await)
     }
 }

@@ -22,6 +22,9 @@ use lane::TellLane;
 #[path = "../budget.rs"]
 mod budget;
 #[allow(dead_code, clippy::duplicate_mod)]
+#[path = "../../../util/byte_semaphore.rs"]
+mod byte_semaphore;
+#[allow(dead_code, clippy::duplicate_mod)]
 #[path = "../lane.rs"]
 mod lane;
 

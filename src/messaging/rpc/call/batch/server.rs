@@ -11,14 +11,14 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::Instrument;
 
+use crate::admission::held::Held;
 use crate::backend::{BackendLink, BidiError, DynLink, ReceiveHalf, SendHalf, Traffic};
 use crate::error::CallError;
+use crate::messaging::rpc::call::response::send_response;
 use crate::messaging::rpc::call::server::{Callee, Server, Source, reject};
-use crate::messaging::rpc::call::throttle::send_response;
 use crate::messaging::rpc::messages::{expect_end, keeping, read_exact, receive, write_all};
 use crate::node_state::decisions::{log_decision, logs_decisions};
 use crate::node_state::memory::Charge;
-use crate::peer::limits::Held;
 use crate::util::tasks::{after_ready_tasks, until};
 use crate::wire::address::Address;
 use crate::wire::batch::{

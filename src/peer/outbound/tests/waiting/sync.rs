@@ -28,6 +28,8 @@ pub(super) struct Semaphore(BatchSemaphore);
 pub(super) struct SemaphorePermit<'a>(&'a Semaphore, usize);
 
 impl Semaphore {
+    pub(super) const MAX_PERMITS: usize = tokio::sync::Semaphore::MAX_PERMITS;
+
     pub(super) fn new(permits: usize) -> Self {
         Self(BatchSemaphore::new(permits, Fairness::StrictlyFair))
     }
@@ -56,10 +58,6 @@ impl Semaphore {
 }
 
 impl SemaphorePermit<'_> {
-    pub(super) fn num_permits(&self) -> usize {
-        self.1
-    }
-
     pub(super) fn forget(mut self) {
         self.1 = 0;
     }

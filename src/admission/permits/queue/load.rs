@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Wait;
-use crate::peer::permits::estimates::Miss;
+use crate::admission::permits::estimates::Miss;
 
 /// The shedding pauses after so many times the patience. The pause lasts until so many calls were served, too.
 pub(super) const ROUNDS: u32 = 16;

@@ -13,8 +13,8 @@ use std::task::Poll;
 
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 
-use super::Holder;
 use crate::node_state::decisions::log_decision;
+use crate::node_state::memory::Holder;
 
 /// For the responses that one holder is charged with.
 #[derive(Debug)]

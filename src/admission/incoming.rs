@@ -1,30 +1,50 @@
-//! Waits for the limit of a method, and for the application's runtime. A call that would be too late is shed in time for its
-//! caller to learn that no handler has run.
+//! How an incoming call waits, and its waits for the limit of its method and for the application's runtime.
+//!
+//! A call that would be too late is shed in time for its caller to learn that no handler has run.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
+use super::limits::Limits;
+use super::permits::{NameId, Permit, Pool, Sizes};
+use super::rules::refusal_lead;
+use super::transfers::Transfer;
 use crate::error::{CallError, Limit};
 use crate::node_state::decisions::log_decision;
 use crate::node_state::dispatch::Job;
-use crate::peer::PeerCore;
-use crate::peer::permits::{NameId, Permit, Pool};
-use crate::peer::transfers::Transfer;
 use crate::util::tasks::until;
 use crate::wire::bidi::Tier;
 use crate::wire::call::Priority;
 
-/// A waiting call is shed at most so long before its deadline, and two round trips.
-const REFUSAL_MARGIN: Duration = Duration::from_millis(100);
-
 /// Nearly all calls end sooner than this after they are dispatched. Only the others are watched more closely.
 const USUAL_DISPATCH: Duration = Duration::from_millis(50);
 
+/// The peer that has made a call.
+pub(crate) trait Caller: Sync {
+    fn limits(&self) -> &Limits;
+    fn rtt(&self) -> Duration;
+}
+
+/// A method's `max_concurrency`, for all peers together.
+pub(crate) struct MethodLimit {
+    pub(super) running: Pool,
+    /// Beside a backlog, a large request is read only with one of these. There are twice as many, so that the next requests arrive
+    /// while the handlers run.
+    pub(super) reading: Pool,
+}
+
+impl MethodLimit {
+    pub(crate) fn new(limit: u32) -> Self {
+        let [running, reading] =
+            [limit, limit.saturating_mul(2)].map(Sizes::exactly).map(Pool::new);
+        Self { running, reading }
+    }
+}
+
 /// Why a call has no response of its handler.
-pub(super) enum Unanswered {
+pub(crate) enum Unanswered {
     Shed(Limit),
     Error(CallError),
 }
@@ -36,7 +56,7 @@ impl From<CallError> for Unanswered {
 }
 
 impl Unanswered {
-    pub(super) fn error(&self) -> &CallError {
+    pub(crate) fn error(&self) -> &CallError {
         match self {
             Self::Shed(_) => &CallError::TooMany,
             Self::Error(error) => error,
@@ -46,18 +66,18 @@ impl Unanswered {
 
 /// What decides on a call, all of which is in its header.
 #[derive(Clone, Copy)]
-pub(super) struct Admission<'a> {
-    pub(super) peer: &'a Arc<PeerCore>,
-    pub(super) method: &'a str,
-    pub(super) deadline: Instant,
-    pub(super) priority: Option<Priority>,
+pub(crate) struct Admission<'a> {
+    pub(crate) peer: &'a dyn Caller,
+    pub(crate) method: &'a str,
+    pub(crate) deadline: Instant,
+    pub(crate) priority: Option<Priority>,
 }
 
 impl Admission<'_> {
     /// The latest time at which a refusal still reaches the caller.
     pub(super) fn shed_by(self) -> Instant {
         let left = self.deadline - Instant::now();
-        self.deadline - (2 * self.peer.rtt() + (left / 16).min(REFUSAL_MARGIN)).min(left)
+        self.deadline - refusal_lead(left, self.peer.rtt())
     }
 
     /// Waits for `capacity`, which is `None` if it sheds the call. Otherwise the call is shed `by` that time, for this `limit`.
@@ -70,7 +90,7 @@ impl Admission<'_> {
         state: impl Fn() -> String,
     ) -> Result<T, Unanswered> {
         log_decision!(
-            peer = %self.peer.address,
+            peer = %self.peer.limits().peer(),
             method = self.method,
             ?limit,
             state = state(),
@@ -80,14 +100,14 @@ impl Admission<'_> {
         tokio::select! {
             biased;
             granted = until(Some(by), capacity) => granted.flatten().ok_or_else(|| self.shed(limit, state)),
-            () = self.peer.node.shutting_down() => Err(CallError::ShuttingDown.into()),
+            () = self.peer.limits().node.shutting_down() => Err(CallError::ShuttingDown.into()),
         }
     }
 
     /// Logs that the call is shed.
     pub(super) fn shed(self, limit: Limit, state: impl Fn() -> String) -> Unanswered {
         log_decision!(
-            peer = %self.peer.address,
+            peer = %self.peer.limits().peer(),
             method = self.method,
             ?limit,
             time_left = ?(self.deadline - Instant::now()),
@@ -118,7 +138,7 @@ impl Admission<'_> {
     }
 
     /// Waits for a `job` on the application's runtime. Takes it back if it has not started in time, or when the node shuts down.
-    pub(super) async fn dispatched<T>(
+    pub(crate) async fn dispatched<T>(
         self,
         job: Job<Result<T, Unanswered>>,
     ) -> Result<T, Unanswered> {
@@ -131,7 +151,7 @@ impl Admission<'_> {
                 Box::pin(async {
                     if job.is_queued() {
                         log_decision!(
-                            peer = %self.peer.address,
+                            peer = %self.peer.limits().peer(),
                             method = self.method,
                             waited = ?now.elapsed(),
                             "an incoming call waits for a worker thread"
@@ -141,7 +161,7 @@ impl Admission<'_> {
                         biased;
                         done = job.as_mut() => return Ok(done),
                         () = sleep_until(self.shed_by()) => true,
-                        () = self.peer.node.shutting_down() => false,
+                        () = self.peer.limits().node.shutting_down() => false,
                     };
                     if job.revoke() {
                         let state =

@@ -2,7 +2,7 @@
 //!
 //! A handler that has started may hold the application's locks, so a call waits before its handler starts:
 //!
-//! * for a [turn](crate::peer::transfers), while the method's large responses to this peer are late;
+//! * for a [turn](super::transfers), while the method's large responses to this peer are late;
 //! * for the memory of a response like the last one, if memory is short. That length is only a guess. So the call waits only while
 //!   the method has responses that are not sent yet, which leave without the help of any handler.
 //!
@@ -12,80 +12,70 @@
 mod tests;
 
 use std::convert::Infallible;
-use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::FutureExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::admission::{Admission, Unanswered};
-use crate::backend::{BidiError, SendHalf};
+use super::backstop::Backstop;
+use super::held::{Held, ResponseMemory};
+use super::incoming::{Admission, MethodLimit, Unanswered};
+use super::limits::Limits;
+use super::permits::Permit;
+use super::transfers::{Flow, REPORT_INTERVAL, Transfer, Transfers};
 use crate::error::Limit;
-use crate::messaging::rpc::messages::{keeping, parts_of, write_all};
-use crate::node_state::NodeState;
-use crate::node_state::memory::{Backstop, Charge, Holder};
-use crate::peer::PeerCore;
-use crate::peer::limits::{Held, ResponseMemory};
-use crate::peer::permits::Permit;
-use crate::peer::pipeline::table::MethodLimit;
-use crate::peer::transfers::{Flow, REPORT_INTERVAL, Transfer, Transfers};
-use crate::util::tasks::until;
+use crate::node_state::memory::{Charge, Holder};
 use crate::wire::bidi::Tier;
 use crate::wire::frame::CHUNK;
 use crate::wire::message::Message;
 
-/// A large response is written in at least so many pieces, whose acknowledgements show its progress.
-const MIN_PIECES: usize = 8;
-
 #[derive(Clone, Copy)]
-pub(super) struct Throttle<'a> {
-    pub(super) peer: &'a PeerCore,
-    pub(super) responses: &'a Arc<Transfers>,
-    /// See [`Entry::unsent`](crate::peer::pipeline::table::Entry::unsent).
-    pub(super) unsent: &'a watch::Sender<()>,
-    pub(super) name: &'a Arc<str>,
-    pub(super) tier: Tier,
+pub(crate) struct Throttle<'a> {
+    pub(crate) limits: &'a Limits,
+    pub(crate) responses: &'a Arc<Transfers>,
+    /// Each of the method's responses that is charged to the node's memory holds a receiver, whatever its peer.
+    pub(crate) unsent: &'a watch::Sender<()>,
+    pub(crate) name: &'a Arc<str>,
+    pub(crate) tier: Tier,
     /// What the call had left when it arrived.
-    pub(super) time_left: Duration,
+    pub(crate) time_left: Duration,
 }
 
 /// What a call has waited for.
 #[derive(Default)]
-pub(super) struct Clearance {
+pub(crate) struct Clearance {
     /// Of the method's limit.
-    pub(super) running: Option<Permit>,
+    pub(crate) running: Option<Permit>,
     /// For the response, if that is expected to be large.
     transfer: Option<Box<Transfer>>,
-    pub(super) memory: Option<Charge>,
+    pub(crate) memory: Option<Charge>,
 }
 
 impl Throttle<'_> {
     fn may_lack_memory(self) -> bool {
-        self.peer.memory.account.is_under_pressure() && !self.unsent.is_closed()
+        self.limits.memory.account.is_under_pressure() && !self.unsent.is_closed()
     }
 
     /// If not, a method without a limit needs no [`admit`](Self::admit).
-    pub(super) fn may_wait(self) -> bool {
+    pub(crate) fn may_wait(self) -> bool {
         self.may_lack_memory() || self.responses.is_saturated()
     }
 
     /// The holder of the response, and its likely length. That is unknown before the method's first response to this peer.
     fn expected(self) -> (Arc<Holder>, Option<u64>) {
-        let limits = &self.peer.limits().incoming;
+        let limits = &self.limits.incoming;
         let of_name = limits.calls_of(self.name);
         let len = of_name.response_len.load(Relaxed) as u64;
         let is_known = len > 0 || limits.has_had_small_response(self.name);
-        (Arc::clone(&of_name.responses(&self.peer.memory).holder), is_known.then_some(len))
+        (Arc::clone(&of_name.responses(&self.limits.memory).holder), is_known.then_some(len))
     }
 
     /// The response was small, although memory was reserved for it.
-    pub(super) fn lower_guess(self) {
-        let len = &self.peer.limits().incoming.calls_of(self.name).response_len;
+    pub(crate) fn lower_guess(self) {
+        let len = &self.limits.incoming.calls_of(self.name).response_len;
         len.store(len.load(Relaxed) / 2, Relaxed);
     }
 
@@ -96,12 +86,12 @@ impl Throttle<'_> {
     }
 
     /// What may pause the running handler. Raft's never are, because the application's calls may wait for them.
-    pub(super) fn backstop(self) -> Option<Arc<Backstop>> {
-        if !self.peer.memory.account.is_nearly_full() || self.tier == Tier::Reserved {
+    pub(crate) fn backstop(self) -> Option<Arc<Backstop>> {
+        if !self.limits.memory.account.is_nearly_full() || self.tier == Tier::Reserved {
             return None;
         }
-        let of_name = self.peer.limits().incoming.calls_of(self.name);
-        Some(Arc::clone(of_name.responses(&self.peer.memory)))
+        let of_name = self.limits.incoming.calls_of(self.name);
+        Some(Arc::clone(of_name.responses(&self.limits.memory)))
     }
 
     fn lacks_memory(self) -> bool {
@@ -109,7 +99,7 @@ impl Throttle<'_> {
     }
 
     /// Waits for the memory of the response, if that is short.
-    pub(super) async fn memory(
+    pub(crate) async fn memory(
         self,
         admission: Admission<'_>,
     ) -> Result<Option<Charge>, Unanswered> {
@@ -137,13 +127,13 @@ impl Throttle<'_> {
 
     /// For a response that is as long as the method's latest large one.
     fn transfer(self, deadline: Instant) -> Box<Transfer> {
-        let of_name = self.peer.limits().incoming.calls_of(self.name);
+        let of_name = self.limits.incoming.calls_of(self.name);
         let flow = Flow::new(of_name.id, self.time_left);
         Box::new(self.responses.begin(flow, of_name.response_len.load(Relaxed), deadline))
     }
 
     /// Waits until the handler may start. The method's permit comes last, so that other peers can use it meanwhile.
-    pub(super) async fn admit(
+    pub(crate) async fn admit(
         self,
         admission: Admission<'_>,
         limit: Option<&MethodLimit>,
@@ -180,7 +170,7 @@ impl Throttle<'_> {
     }
 
     /// Charges a response that is not small, and waits for capacity to send it.
-    pub(super) async fn reserve(
+    pub(crate) async fn reserve(
         self,
         mut message: Message,
         permit: &Permit,
@@ -188,11 +178,11 @@ impl Throttle<'_> {
         deadline: Instant,
     ) -> Held {
         let len = message.len();
-        let limits = &self.peer.limits().incoming;
+        let limits = &self.limits.incoming;
         let of_name = limits.calls_of(self.name);
         of_name.response_len.store(len, Relaxed);
         drop(memory);
-        let responses = of_name.responses(&self.peer.memory);
+        let responses = of_name.responses(&self.limits.memory);
         let holder = &responses.holder;
         let memory = Box::new(ResponseMemory {
             _own: holder.charge(message.buf.len() as u64),
@@ -219,7 +209,7 @@ impl Throttle<'_> {
 }
 
 /// Runs `work` for a response that goes on without a turn. It takes one all the same, so that new calls wait until it is sent.
-async fn claiming_turn<T>(transfer: &Transfer, work: impl Future<Output = T>) -> T {
+pub(crate) async fn claiming_turn<T>(transfer: &Transfer, work: impl Future<Output = T>) -> T {
     let claim = async {
         loop {
             transfer.turn(0).await;
@@ -231,60 +221,4 @@ async fn claiming_turn<T>(transfer: &Transfer, work: impl Future<Output = T>) ->
         done = work => done,
         never = claim => never,
     }
-}
-
-/// Subtracts its bytes from a count when the transport drops it, which is when the peer has them.
-struct Unacknowledged(Arc<AtomicUsize>, usize);
-
-impl Drop for Unacknowledged {
-    fn drop(&mut self) {
-        self.0.fetch_sub(self.1, Relaxed);
-    }
-}
-
-/// Sends a response on a stream of its own, and waits until the caller has it.
-pub(super) async fn send_response(
-    out: &mut impl SendHalf,
-    mut response: Held,
-    deadline: Option<Instant>,
-    node: &NodeState,
-) -> Result<(), BidiError> {
-    let transfer = response.transfer.take();
-    let parts = parts_of(response, node);
-    let Some(transfer) = transfer else {
-        return send(out, parts, deadline).await;
-    };
-    let missing = Arc::new(AtomicUsize::new(transfer.len));
-    let piece_len = CHUNK.min(transfer.len.div_ceil(MIN_PIECES));
-    let pieces = parts.flat_map(|part| {
-        (0..part.len())
-            .step_by(piece_len)
-            .map(move |at| part.slice(at..part.len().min(at + piece_len)))
-    });
-    let pieces = pieces.map(|piece| {
-        let count = Unacknowledged(Arc::clone(&missing), piece.len());
-        keeping(piece, count)
-    });
-    Box::pin(
-        transfer
-            .watch(|| missing.load(Relaxed), claiming_turn(&transfer, send(out, pieces, deadline))),
-    )
-    .await
-}
-
-async fn send(
-    out: &mut impl SendHalf,
-    parts: impl Iterator<Item = Bytes>,
-    deadline: Option<Instant>,
-) -> Result<(), BidiError> {
-    let writing = async {
-        for part in parts {
-            write_all(out, part).await?;
-        }
-        Ok(())
-    };
-    // A caller that neither reads nor cancels must not keep the response's capacity.
-    until(deadline, pin!(writing)).await.unwrap_or(Ok(()))?;
-    out.finish();
-    poll_fn(|cx| out.poll_done(cx)).await
 }

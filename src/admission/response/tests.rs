@@ -1,13 +1,16 @@
 //! One test for each rule of the [`Throttle`].
 
+use std::pin::pin;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use tokio::time::timeout;
 
 use super::*;
-use crate::backend::Traffic;
+use crate::admission::permits::{Pool, Sizes};
+use crate::backend::{BidiError, SendHalf, Traffic};
+use crate::messaging::rpc::call::response::{MIN_PIECES, send_response};
 use crate::peer::Peer;
-use crate::peer::permits::{Pool, Sizes};
 use crate::util::tasks::after;
 use crate::wire::call::{put_copied, response};
 use crate::{ClusterTransport, Config, InProcessNetwork};
@@ -42,8 +45,8 @@ impl Method {
 
     fn throttle<'a>(&'a self, from: &'a Peer) -> Throttle<'a> {
         let Self { responses, unsent, name, .. } = self;
-        let (peer, tier) = (&from.0, Tier::OUTERMOST);
-        Throttle { peer, responses, unsent, name, tier, time_left: TIME_LIMIT }
+        let (limits, tier) = (from.0.limits(), Tier::OUTERMOST);
+        Throttle { limits, responses, unsent, name, tier, time_left: TIME_LIMIT }
     }
 
     /// Leaves so many MiB of responses to the first caller unsent.
@@ -66,7 +69,7 @@ fn is_paused(throttle: Throttle<'_>) -> bool {
 }
 
 fn admission(from: &Peer) -> Admission<'_> {
-    Admission { peer: &from.0, method: "read", deadline: after(TIME_LIMIT), priority: None }
+    Admission { peer: &*from.0, method: "read", deadline: after(TIME_LIMIT), priority: None }
 }
 
 #[tokio::test(start_paused = true)]

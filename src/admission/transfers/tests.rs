@@ -2,7 +2,9 @@
 
 use futures_util::FutureExt;
 
+use super::judge::{FULL_PART, Limit};
 use super::*;
+use crate::admission::permits::NameId;
 
 const MB: f64 = 1e6;
 
