@@ -31,5 +31,4 @@ pub(super) use receive::Inbound;
 pub(crate) use receive::Receiver;
 pub(super) use send::Outbound;
 pub(crate) use send::Sender;
-pub(super) use state::Flow;
-pub(super) use task::FlowTask;
+pub(super) use state::{Flow, FlowTask};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Weak;
 
 use super::credit::MAX_CREDIT;
-use super::receive::Inbound;
+use super::state::Drained;
 use crate::node_state::memory::{Charge, PeerMemory};
 use crate::wire::flow::Message;
 
@@ -14,7 +14,7 @@ const MAX_EARLY: usize = 256;
 #[derive(Default)]
 pub(super) struct Grants {
     /// The streams that are being read, each with its extra window.
-    streams: BTreeMap<u64, (Weak<Inbound>, u64)>,
+    streams: BTreeMap<u64, (Weak<dyn Drained>, u64)>,
     /// Requests for streams that are not being read yet.
     early: BTreeMap<u64, u64>,
     extra: u64,
@@ -48,7 +48,7 @@ impl Grants {
         self.credit = None;
     }
 
-    pub(super) fn insert(&mut self, id: u64, stream: Weak<Inbound>) -> Option<Message> {
+    pub(super) fn insert(&mut self, id: u64, stream: Weak<dyn Drained>) -> Option<Message> {
         self.streams.insert(id, (stream, 0));
         let wanted = self.early.remove(&id)?;
         self.request(id, wanted)

@@ -13,8 +13,7 @@ use super::buffer::Buffer;
 use super::credit::MIN_WINDOW;
 use super::reads::{End, read_all, read_unordered};
 use super::reassembly::Reassembly;
-use super::state::{Flow, Job, Terms};
-use super::task::FlowTask;
+use super::state::{Drained, Flow, FlowTask, Job, Terms};
 use crate::backend::{BidiError, ReceiveHalf};
 use crate::error::AssociationError;
 use crate::node_state::decisions::log_decision;
@@ -261,7 +260,7 @@ impl Inbound {
             && let Some(memory) = self.flow.memory()
         {
             state.extra = Some(memory.windows.charge(0));
-            self.flow.submit(Job::Register(self.id, Arc::downgrade(self)));
+            self.flow.submit(Job::Register(self.id, Arc::<Self>::downgrade(self)));
         }
     }
 
@@ -332,9 +331,24 @@ impl Inbound {
         state.reassembly = None;
         let _ = self.end.set(end);
     }
+}
 
-    /// Moves the extra window towards `wanted`, and returns it.
-    pub(super) fn resize(&self, wanted: u64) -> u64 {
+impl Drained for Inbound {
+    fn drain(self: Arc<Self>) {
+        self.queued.store(false, Ordering::SeqCst);
+        let mut state = self.state.lock();
+        // What is left from the last time is a backlog.
+        state.buffer.compact();
+        self.fill(&mut state);
+        let has_news = state.buffer.len() > 0 || state.stream.is_none();
+        let reader = state.reader.take_if(|_| has_news);
+        drop(state);
+        if let Some(reader) = reader {
+            reader.wake();
+        }
+    }
+
+    fn resize(&self, wanted: u64) -> u64 {
         let state = &mut *self.state.lock();
         let (window, unread) = (Self::window(state), state.buffer.len() as u64);
         let (Some(extra), Some(terms)) = (&mut state.extra, self.flow.terms.get()) else {
@@ -364,27 +378,13 @@ impl Inbound {
         }
         extra.bytes()
     }
-
-    pub(super) fn drain(self: Arc<Self>) {
-        self.queued.store(false, Ordering::SeqCst);
-        let mut state = self.state.lock();
-        // What is left from the last time is a backlog.
-        state.buffer.compact();
-        self.fill(&mut state);
-        let has_news = state.buffer.len() > 0 || state.stream.is_none();
-        let reader = state.reader.take_if(|_| has_news);
-        drop(state);
-        if let Some(reader) = reader {
-            reader.wake();
-        }
-    }
 }
 
 impl Wake for Inbound {
     /// quinn calls this under its connection's lock, so the stream cannot be read here.
     fn wake(self: Arc<Self>) {
         if !self.queued.swap(true, Ordering::SeqCst) {
-            self.flow.submit(Job::Drain(Arc::clone(&self)));
+            self.flow.submit(Job::Drain(Arc::<Self>::clone(&self)));
         }
     }
 }

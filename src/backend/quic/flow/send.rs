@@ -14,9 +14,8 @@ use tokio::sync::{Notify, SetOnce};
 use super::account::Stream;
 use super::receive::Inbound;
 use super::shares::{Class, Policy, Priority};
-use super::state::{Flow, Job};
-use super::stop::StopWatcher;
-use super::task::FlowTask;
+use super::state::{Flow, FlowTask, Job};
+use super::stop::{StopWatcher, Watched};
 use crate::backend::{BidiError, SendHalf, Traffic, Waiting};
 use crate::error::AssociationError;
 use crate::node_state::decisions::{log_decision, logs_decisions};
@@ -50,7 +49,7 @@ pub(in crate::backend::quic) struct Outbound {
     /// Set when nothing more can be sent.
     end: SetOnce<Result<(), BidiError>>,
     /// Tells its watcher that the end is near.
-    pub(super) ending: Notify,
+    ending: Notify,
 }
 
 struct Open {
@@ -348,46 +347,8 @@ impl Outbound {
         let reverse = self.stream.lock().as_mut().and_then(|out| out.reverse.take());
         if let Some(reverse) = reverse {
             let is_announced = reverse.announces_stop.load(Ordering::Relaxed);
-            self.flow.submit(Job::Watch(StopWatcher { outbound: Arc::clone(self), is_announced }));
-        }
-    }
-
-    /// Ends the stream if it is acknowledged to its end, or was stopped. Returns `false` if quinn does not tell now.
-    ///
-    /// Probing an open stream sends an empty frame, so that needs a STOP_SENDING on the connection as a `suspicion`.
-    pub(super) fn probe(&self, suspicion: bool) -> bool {
-        let over = match &mut *self.stream.lock() {
-            // quinn forgets an acknowledged stream, and refuses a second `finish` unless the stream was stopped.
-            Some(out) if out.finished => {
-                Poll::Ready(out.stream.priority().is_err() || out.stream.finish().is_ok())
-            }
-            Some(out) if suspicion => {
-                // quinn keeps one waker for each stream.
-                let cx = &mut Context::from_waker(out.writer.as_ref().unwrap_or(Waker::noop()));
-                Pin::new(&mut out.stream).poll_write(cx, &[]).map(|written| written.is_err())
-            }
-            _ => Poll::Ready(false),
-        };
-        if over == Poll::Ready(true) {
-            self.settle();
-        }
-        over.is_ready()
-    }
-
-    /// Takes the end that quinn knows already, which leaves no record.
-    pub(super) fn settle(&self) {
-        let Some(stopped) = self.stream.lock().as_ref().map(|out| out.stream.stopped()) else {
-            return;
-        };
-        if let Poll::Ready(stopped) = pin!(stopped).poll(&mut Context::from_waker(Waker::noop())) {
-            self.on_stopped(stopped);
-        }
-    }
-
-    /// Ends the stream if it is still open when its watcher ends, which happens with the runtime.
-    pub(super) fn abandon(&self) {
-        if !self.end.initialized() {
-            self.close(Err(BidiError::Link(AssociationError::ShuttingDown)), 0);
+            let outbound = Arc::<Self>::clone(self);
+            self.flow.submit(Job::Watch(StopWatcher { outbound, is_announced }));
         }
     }
 
@@ -442,6 +403,50 @@ impl Stream for Outbound {
         let priority = self.flow.ledger().priority(self.id);
         if let (Some(out), Some(priority)) = (&mut *stream, priority) {
             out.set(priority);
+        }
+    }
+}
+
+impl Watched for Outbound {
+    fn end_signal(&self) -> &SetOnce<Result<(), BidiError>> {
+        &self.end
+    }
+
+    fn ending(&self) -> &Notify {
+        &self.ending
+    }
+
+    fn probe(&self, suspicion: bool) -> bool {
+        let over = match &mut *self.stream.lock() {
+            // quinn forgets an acknowledged stream, and refuses a second `finish` unless the stream was stopped.
+            Some(out) if out.finished => {
+                Poll::Ready(out.stream.priority().is_err() || out.stream.finish().is_ok())
+            }
+            Some(out) if suspicion => {
+                // quinn keeps one waker for each stream.
+                let cx = &mut Context::from_waker(out.writer.as_ref().unwrap_or(Waker::noop()));
+                Pin::new(&mut out.stream).poll_write(cx, &[]).map(|written| written.is_err())
+            }
+            _ => Poll::Ready(false),
+        };
+        if over == Poll::Ready(true) {
+            self.settle();
+        }
+        over.is_ready()
+    }
+
+    fn settle(&self) {
+        let Some(stopped) = self.stream.lock().as_ref().map(|out| out.stream.stopped()) else {
+            return;
+        };
+        if let Poll::Ready(stopped) = pin!(stopped).poll(&mut Context::from_waker(Waker::noop())) {
+            self.on_stopped(stopped);
+        }
+    }
+
+    fn abandon(&self) {
+        if !self.end.initialized() {
+            self.close(Err(BidiError::Link(AssociationError::ShuttingDown)), 0);
         }
     }
 }

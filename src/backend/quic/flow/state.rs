@@ -8,9 +8,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use futures_util::FutureExt;
 use quinn::RecvStream;
 use tokio::sync::{SetOnce, mpsc};
+use tokio::task::AbortHandle;
 
 use super::ledger::Ledger;
-use super::receive::Inbound;
 use super::stop::StopWatcher;
 use crate::backend::Waiting;
 use crate::backend::quic::close::Closing;
@@ -39,6 +39,18 @@ pub(in crate::backend::quic) struct Flow {
     pub(super) jobs: mpsc::UnboundedSender<Job>,
 }
 
+/// Keeps the flow task running. The link holds it, and so does each direction of a stream until its end.
+pub(in crate::backend::quic) struct FlowTask {
+    pub(in crate::backend::quic) flow: Arc<Flow>,
+    pub(super) task: AbortHandle,
+}
+
+impl Drop for FlowTask {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
 /// What this node accepts from an admitted peer.
 pub(super) struct Terms {
     pub(super) memory: Arc<PeerMemory>,
@@ -46,10 +58,19 @@ pub(super) struct Terms {
     pub(super) max_window: u64,
 }
 
+/// What the flow task asks of a receiving stream.
+pub(super) trait Drained: Send + Sync {
+    /// Takes what quinn has for the stream, and wakes its reader.
+    fn drain(self: Arc<Self>);
+
+    /// Moves the extra window towards `wanted`, and returns it.
+    fn resize(&self, wanted: u64) -> u64;
+}
+
 /// Work for the connection's flow task.
 pub(super) enum Job {
     /// quinn has news for this stream. A stream is queued at most once at a time.
-    Drain(Arc<Inbound>),
+    Drain(Arc<dyn Drained>),
     Send(Message),
     /// There are read offsets to send, or more streams.
     Flush,
@@ -73,7 +94,7 @@ pub(super) enum Job {
     /// This sending stream uses most of its window.
     Tune(u64),
     /// This receiving stream is long enough to need a window.
-    Register(u64, Weak<Inbound>),
+    Register(u64, Weak<dyn Drained>),
     Unregister(u64),
     /// The peer requests this extra window for a stream.
     Request(u64, u64),

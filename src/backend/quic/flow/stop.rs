@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::Connection;
+use tokio::sync::{Notify, SetOnce};
 use tokio::time::{Instant, sleep};
 
-use super::send::Outbound;
+use crate::backend::BidiError;
 
 /// The time between probes doubles from the first to the last.
 const FIRST_INTERVAL: Duration = Duration::from_millis(5);
@@ -18,9 +19,29 @@ const LAST_INTERVAL: Duration = Duration::from_millis(100);
 /// The same for a byte stream, whose stop the peer announces. These probes are only for an announcement that has overtaken the stream's opening.
 const ANNOUNCED_INTERVAL: Duration = Duration::from_secs(60);
 
+/// What a [`StopWatcher`] needs of its sending stream.
+pub(super) trait Watched: Send + Sync {
+    /// Set when nothing more can be sent.
+    fn end_signal(&self) -> &SetOnce<Result<(), BidiError>>;
+
+    /// Notified when the end is near.
+    fn ending(&self) -> &Notify;
+
+    /// Ends the stream if it is acknowledged to its end, or was stopped. Returns `false` if quinn does not tell now.
+    ///
+    /// Probing an open stream sends an empty frame, so that needs a STOP_SENDING on the connection as a `suspicion`.
+    fn probe(&self, suspicion: bool) -> bool;
+
+    /// Takes the end that quinn knows already, which leaves no record.
+    fn settle(&self);
+
+    /// Ends the stream if it is still open when its watcher ends, which happens with the runtime.
+    fn abandon(&self);
+}
+
 /// Watches one stream until it has ended. Dropping it ends the stream, because nobody else would wake its waiters.
 pub(super) struct StopWatcher {
-    pub(super) outbound: Arc<Outbound>,
+    pub(super) outbound: Arc<dyn Watched>,
     /// Whether the peer announces that it stops this stream.
     pub(super) is_announced: bool,
 }
@@ -39,9 +60,9 @@ impl StopWatcher {
             let phase = (start.elapsed().as_nanos() % interval.as_nanos()) as u64;
             tokio::select! {
                 biased;
-                () = self.outbound.ended() => return,
+                _ = self.outbound.end_signal().wait() => return,
                 _ = connection.closed() => return self.outbound.settle(),
-                () = self.outbound.ending.notified() => {
+                () = self.outbound.ending().notified() => {
                     interval = FIRST_INTERVAL;
                     last_interval = LAST_INTERVAL;
                 }

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 use tokio::sync::{SetOnce, mpsc};
-use tokio::task::{AbortHandle, JoinSet, coop};
+use tokio::task::{JoinSet, coop};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::credit::{Credit, MIN_WINDOW};
 use super::grants::Grants;
 use super::ledger::Ledger;
 use super::shares::Priority;
-use super::state::{Flow, Job};
+use super::state::{Flow, FlowTask, Job};
 use super::window::Windows;
 use crate::backend::quic::close::Closing;
 use crate::config::Config;
@@ -36,12 +36,6 @@ const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
 /// A peer that leaves so many bytes of messages other than read offsets unread, beyond its QUIC window, loses the connection.
 /// One message for each stream comes on top.
 const MAX_OUTBOX: usize = 64 * 1024;
-
-/// Keeps the task running. The link holds it, and so does each direction of a stream until its end.
-pub(in crate::backend::quic) struct FlowTask {
-    pub(in crate::backend::quic) flow: Arc<Flow>,
-    task: AbortHandle,
-}
 
 impl FlowTask {
     /// Must be called within a tokio runtime, before any stream is opened.
@@ -79,12 +73,6 @@ impl FlowTask {
         task.open();
         let task = tokio::spawn(cover(poll_fn(move |cx| task.poll(cx)))).abort_handle();
         Arc::new(Self { flow, task })
-    }
-}
-
-impl Drop for FlowTask {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 
