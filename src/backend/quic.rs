@@ -4,8 +4,9 @@
 //! * `settings` and `tls` configure quinn, `dial` races a peer's addresses, and `link` wraps a connection.
 //! * `flow` has flow control and stream priorities, and `tasks` steers quinn's driver.
 //! * `congestion` and `timestamps` feed the congestion controller.
-//! * `path` probes and migrates, `closed_port` notices a dead peer, and `large` changes the size of packets.
-//! * `socket` is all that lies under quinn: spare ports, splitting and joining packets, and TCP, for which `over_tcp` makes endpoints.
+//! * `path` probes and migrates, `closed_port` notices a dead peer, and `large` chooses the size of packets, which `fillers` changes.
+//! * quinn sees one socket for all UDP `ports`, and one for each `tcp` connection, for which `over_tcp` makes endpoints.
+//! * `socket` lies under the ports: the system's sockets, and splitting and joining packets.
 
 mod arrivals;
 mod bidi;
@@ -14,12 +15,14 @@ mod closed_port;
 mod common;
 mod congestion;
 mod dial;
+mod fillers;
 mod flow;
 pub(crate) mod lane;
 mod large;
 pub(crate) mod link;
 mod over_tcp;
 mod path;
+mod ports;
 #[cfg(feature = "qlog")]
 mod qlog;
 mod reset;
@@ -27,6 +30,7 @@ mod resolver;
 mod settings;
 mod socket;
 mod tasks;
+mod tcp;
 mod timestamps;
 mod tls;
 
@@ -52,17 +56,18 @@ use crate::wire::parts::MAX_PACKET;
 use close::handshake_error;
 use common::Common;
 use dial::{Dialler, STARTS_AT_ONCE};
-use link::{QuicLink, canonical};
+use link::QuicLink;
 use over_tcp::{OverTcp, TcpIncoming, carrier_of};
 use path::Port;
+#[cfg(feature = "custom-socket")]
+pub(crate) use ports::SpareSocket;
+use ports::{OpenSpare, Ports};
 use resolver::Resolver;
 use settings::{bind_socket, endpoint_config, transport_config};
 pub use settings::{open_socket, use_quic_flow_control};
-#[cfg(feature = "custom-socket")]
-pub(crate) use socket::SpareSocket;
-use socket::tcp::{Listener, Tunnel};
-use socket::{OpenSpare, Ports, Rejections, wrap_socket};
+use socket::{Rejections, canonical, wrap_socket};
 use tasks::Tasks;
+use tcp::{Listener, Tunnel};
 
 /// While this many handshakes are in flight, a new client must first prove that it receives packets at its
 /// address (RFC 9000, section 8.1.2).

@@ -106,8 +106,8 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
         "backend/quic/link.rs",
         "backend/quic/over_tcp.rs",
         "backend/quic/resolver.rs",
-        "backend/quic/socket/tcp",
         "backend/quic/tasks.rs",
+        "backend/quic/tcp",
         "backend/quic/timestamps.rs",
         "messaging/rpc/stream/opening.rs",
         "messaging/rpc/stream/owner.rs",
@@ -154,8 +154,13 @@ fn no_lock_can_be_poisoned() {
 #[test]
 fn selects_are_biased() {
     // Real sockets, and engines with random numbers of their own.
-    let exempt =
-        ["backend/quic/socket/", "adapters/atomr", "adapters/chitchat", "adapters/openraft"];
+    let exempt = [
+        "backend/quic/socket/",
+        "backend/quic/tcp",
+        "adapters/atomr",
+        "adapters/chitchat",
+        "adapters/openraft",
+    ];
     for (file, code) in CODE.iter().filter(|(file, _)| !exempt.iter().any(|e| file.starts_with(e)))
     {
         let code = code.replace("cfg_select!", "");

@@ -15,8 +15,8 @@ use quinn::{Connection, Side};
 use tokio::time::{Instant, sleep};
 
 use super::common::Common;
-use super::link::canonical;
 use super::path::Path;
+use super::socket::canonical;
 use super::timestamps::PROBE;
 use crate::backend::Probe;
 use crate::wire::address::Address;

@@ -17,10 +17,11 @@ use tokio::time::Instant;
 
 use super::close::connection_error;
 use super::common::Common;
-use super::link::{QuicLink, canonical};
+use super::link::QuicLink;
 use super::over_tcp::ended;
 use super::path::Port;
 use super::settings::{diallers_keep_alive, initial_id, transport_config};
+use super::socket::canonical;
 use crate::backend::{DynLink, Flow, Route};
 use crate::config::Tcp;
 use crate::error::AssociationError;

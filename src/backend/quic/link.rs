@@ -1,6 +1,5 @@
 //! Makes a [`BackendLink`] of a QUIC connection.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Instant, SystemTime};
@@ -12,13 +11,14 @@ use rustls::pki_types::CertificateDer;
 use super::bidi::QuicMonitor;
 use super::closed_port;
 use super::common::{Common, Handshakes};
+use super::fillers;
 use super::flow::{FlowTask, Receiver, Sender};
 use super::lane::{Parent, QuicReader, QuicWriter, READ_BATCH};
-use super::large;
 use super::over_tcp::{carrier_of, ended};
 use super::path::Path;
 use super::settings::streams;
-use super::socket::tcp::Tunnel;
+use super::socket::canonical;
+use super::tcp::Tunnel;
 use super::timestamps::{Exchange, PROBE};
 use crate::backend::{
     BackendLink, DynLink, Echo, LocalPort, Probe, SendHalf, Sizes, StreamMonitor, Traffic,
@@ -239,7 +239,7 @@ impl BackendLink for QuicLink {
         self.streams.flow.admit(&self.common.config, memory);
         if self.common.config.uses_large_packets() {
             let (path, flow) = (Arc::clone(&self.path), Arc::clone(&self.streams.flow));
-            let task = large::run(self.connection.clone(), path, flow, self.common.ports.clone());
+            let task = fillers::run(self.connection.clone(), path, flow, self.common.ports.clone());
             self.streams.flow.spawn(task);
         }
         if self.carrier == Carrier::Udp {
@@ -376,10 +376,4 @@ fn with_margin(streams: u32) -> u32 {
 fn alpn(connection: &Connection) -> Vec<u8> {
     let data = connection.handshake_data();
     data.and_then(|any| any.downcast::<HandshakeData>().ok()?.protocol).unwrap_or_default()
-}
-
-/// An IPv4 address as such. A socket for both families shows it as an IPv6 address.
-pub(super) fn canonical(mut address: SocketAddr) -> SocketAddr {
-    address.set_ip(address.ip().to_canonical());
-    address
 }

@@ -1,4 +1,4 @@
-//! Makes QUIC connections on the sockets of the [TCP carrier](super::socket::tcp).
+//! Makes QUIC connections on the sockets of the [TCP carrier](super::tcp).
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,8 +11,8 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::socket::missing_route;
-use super::socket::tcp::{Accepted, Listener, Socket, Tunnel, Tunnels};
 use super::tasks::Tasks;
+use super::tcp::{Accepted, Listener, Socket, Tunnel, Tunnels};
 use crate::config::Config;
 use crate::error::AssociationError;
 use crate::telemetry::event::Carrier;

@@ -10,7 +10,7 @@ use quinn::{
 };
 use quinn_proto::{ConnectionIdGenerator, RandomConnectionIdGenerator};
 
-use super::large;
+use super::fillers;
 use super::reset::ResetKey;
 use crate::config::Config;
 use crate::identity::Identity;
@@ -133,7 +133,7 @@ pub(super) fn diallers_keep_alive(config: &Config) -> Duration {
     config.keep_alive - config.keep_alive / 32
 }
 
-/// It searches again at once after a black hole, because a connection causes those [on purpose](large).
+/// It searches again at once after a black hole, because a connection causes those [on purpose](super::large).
 fn mtu_discovery(limit: u16) -> Option<MtuDiscoveryConfig> {
     let mut mtu = MtuDiscoveryConfig::default();
     mtu.upper_bound(limit).black_hole_cooldown(Duration::ZERO);
@@ -144,8 +144,8 @@ fn mtu_discovery(limit: u16) -> Option<MtuDiscoveryConfig> {
 pub(super) fn allow_large_packets(transport: &mut TransportConfig) {
     transport
         .mtu_discovery_config(mtu_discovery(MAX_PACKET))
-        .datagram_receive_buffer_size(Some(large::RECEIVE_BUFFER))
-        .datagram_send_buffer_size(large::SEND_BUFFER);
+        .datagram_receive_buffer_size(Some(fillers::RECEIVE_BUFFER))
+        .datagram_send_buffer_size(fillers::SEND_BUFFER);
 }
 
 /// The tell lanes, control, gossip and the flow stream.

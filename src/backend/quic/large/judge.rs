@@ -5,8 +5,6 @@ use std::time::{Duration, Instant};
 
 use quinn::Side;
 
-use super::Ack;
-
 /// The path's rate is judged whenever packets have been in flight for so long.
 const PERIOD: Duration = Duration::from_millis(100);
 /// The acceptor's period before a rise, so that peers seldom rise together and hold up each other's acknowledgements.
@@ -23,6 +21,18 @@ const LOSSY: f64 = 0.01;
 
 /// The wait before the next attempt. It doubles, unless the last one has lasted for the longest wait.
 const WAITS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(32);
+
+/// One acknowledgement: the bytes that it is for, and when the newest were sent.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::backend::quic) struct Ack {
+    pub(in crate::backend::quic) bytes: u64,
+    pub(in crate::backend::quic) newest: Instant,
+    /// The same for the packets that are longer than [`MIN_MTU`](super::MIN_MTU).
+    pub(in crate::backend::quic) newest_long: Option<Instant>,
+    pub(in crate::backend::quic) backlogged: bool,
+    /// Whether quinn has yet to declare discarded packets lost.
+    pub(in crate::backend::quic) has_discards: bool,
+}
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Judge {

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use quinn::Side;
 
-use super::judge::Judge;
+use super::judge::{Ack, Judge};
 use crate::backend::quic::socket::{Parts, Split};
 use crate::telemetry::stats::LargePackets;
 use crate::wire::parts::Token;
@@ -126,18 +126,6 @@ pub(in crate::backend::quic) struct Sent {
     pub(in crate::backend::quic) is_validated: bool,
     /// Whether packets have arrived since the last send.
     pub(in crate::backend::quic) is_response: bool,
-}
-
-/// One acknowledgement: the bytes that it is for, and when the newest were sent.
-#[derive(Debug, Clone, Copy)]
-pub(in crate::backend::quic) struct Ack {
-    pub(in crate::backend::quic) bytes: u64,
-    pub(in crate::backend::quic) newest: Instant,
-    /// The same for the packets that are longer than [`MIN_MTU`].
-    pub(in crate::backend::quic) newest_long: Option<Instant>,
-    pub(in crate::backend::quic) backlogged: bool,
-    /// Whether quinn has yet to declare discarded packets lost.
-    pub(in crate::backend::quic) has_discards: bool,
 }
 
 impl Policy {

@@ -44,7 +44,7 @@ impl Join {
     }
 
     /// As `AsyncUdpSocket::poll_recv`, with the datagrams from `receive`. Each buffer must hold a large packet.
-    pub(super) fn poll_recv(
+    pub(in crate::backend::quic) fn poll_recv(
         &self,
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use foldhash::fast::RandomState;
 use tokio::sync::watch;
 
-use crate::backend::quic::link::canonical;
+use super::address::canonical;
 use crate::util::sync::Mutex;
 
 /// How many connection IDs are remembered. One has to last for a round trip.

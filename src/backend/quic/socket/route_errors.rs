@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 use dashmap::DashMap;
 use tokio::sync::SetOnce;
 
-use crate::backend::quic::link::canonical;
+use super::address::canonical;
 use crate::error::AssociationError;
 
 /// The reason, if this error of a send or a connect means that there is no route.

@@ -13,14 +13,10 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::MAX_BYTES;
-use super::closable::Closable;
-use super::join::Join;
-use super::route_errors::RouteErrors;
-use crate::backend::quic::link::canonical;
-use crate::backend::quic::path::Port;
-use crate::backend::quic::tasks;
-use crate::backend::quic::timestamps::PerEndpoint;
+use super::path::Port;
+use super::socket::{Closable, Join, MAX_BYTES, RouteErrors, canonical};
+use super::tasks;
+use super::timestamps::PerEndpoint;
 use crate::util::sync::Mutex;
 
 /// Connections share a spare port for so long. The next attempt to reach a peer then tries a new flow.
@@ -34,11 +30,11 @@ pub(crate) type OpenSpare = Box<dyn Fn() -> SpareSocket + Send + Sync>;
 pub(crate) type SpareSocket = io::Result<Arc<dyn AsyncUdpSocket>>;
 
 /// Receives from all ports, and sends from that of the connection whose task is running.
-pub(in crate::backend::quic) struct Ports {
-    pub(in crate::backend::quic) listening: Arc<Closable>,
-    pub(in crate::backend::quic) routes: Arc<RouteErrors>,
-    pub(in crate::backend::quic) join: Arc<Join>,
-    pub(in crate::backend::quic) timestamps: Arc<PerEndpoint>,
+pub(super) struct Ports {
+    pub(super) listening: Arc<Closable>,
+    pub(super) routes: Arc<RouteErrors>,
+    pub(super) join: Arc<Join>,
+    pub(super) timestamps: Arc<PerEndpoint>,
     /// The longest packet that quinn receives.
     max_packet: usize,
     is_ipv4: bool,
@@ -60,7 +56,7 @@ struct Spares {
 }
 
 impl Ports {
-    pub(in crate::backend::quic) fn new(
+    pub(super) fn new(
         listening: Arc<dyn AsyncUdpSocket>,
         open: Option<OpenSpare>,
         max_packet: usize,
@@ -81,12 +77,12 @@ impl Ports {
         }))
     }
 
-    pub(in crate::backend::quic) fn has_offload(&self) -> bool {
+    pub(super) fn has_offload(&self) -> bool {
         self.listening.max_transmit_segments() > 1
     }
 
     /// A spare port that is not in `avoid`, if the node can have one.
-    pub(in crate::backend::quic) fn spare(&self, avoid: &[Arc<Closable>]) -> Option<Arc<Closable>> {
+    pub(super) fn spare(&self, avoid: &[Arc<Closable>]) -> Option<Arc<Closable>> {
         let mut spares = self.spares.lock();
         let open = self.open.as_ref().filter(|_| !spares.closed)?;
         spares.sockets.retain(|(socket, _)| socket.strong_count() > 0);
@@ -111,7 +107,7 @@ impl Ports {
 
     /// Waits up to `limit` for quinn to release the ports, and then takes them away. quinn keeps them until its last
     /// connection is gone. With a distant or overloaded peer that takes seconds, in which no other node could bind the address.
-    pub(in crate::backend::quic) async fn release(ports: &Weak<Self>, limit: Duration) {
+    pub(super) async fn release(ports: &Weak<Self>, limit: Duration) {
         let Some(mut alive) = ports.upgrade().map(|ports| ports.alive.subscribe()) else { return };
         let _ = timeout(limit, alive.changed()).await;
         if let Some(ports) = ports.upgrade() {

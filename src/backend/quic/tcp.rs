@@ -17,13 +17,13 @@ use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{Notify, SetOnce, watch};
 
-use crate::backend::quic::tasks;
+use super::tasks;
 use crate::error::AssociationError;
 use crate::util::standby::should_read_socket;
 use crate::util::sync::Mutex;
 use crate::wire::tcp::{MAX_DATAGRAM, PREFACE, PREFIX, next_datagram};
 
-pub(in crate::backend::quic) use listener::{Accepted, Listener};
+pub(super) use listener::{Accepted, Listener};
 
 /// How many packets quinn gets from one read.
 const BATCH: usize = 4;
@@ -34,15 +34,11 @@ const UNSENT: u32 = 32 * 1024;
 
 /// The node's TCP connections. They end when this is dropped.
 #[derive(Debug, Default)]
-pub(in crate::backend::quic) struct Tunnels(watch::Sender<bool>);
+pub(super) struct Tunnels(watch::Sender<bool>);
 
 impl Tunnels {
     /// Connects from the node's IP address, before the handshake starts, so that this does not count as RTT.
-    pub(in crate::backend::quic) async fn connect(
-        &self,
-        from: SocketAddr,
-        to: SocketAddr,
-    ) -> io::Result<Socket> {
+    pub(super) async fn connect(&self, from: SocketAddr, to: SocketAddr) -> io::Result<Socket> {
         let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         if !from.ip().is_unspecified() && from.is_ipv4() == to.is_ipv4() {
             let mut any_port = from;
@@ -67,19 +63,19 @@ impl Tunnels {
     }
 
     /// Waits until quinn has released all.
-    pub(in crate::backend::quic) async fn released(&self) {
+    pub(super) async fn released(&self) {
         self.0.closed().await;
     }
 
-    pub(in crate::backend::quic) fn close(&self) {
+    pub(super) fn close(&self) {
         self.0.send_replace(true);
     }
 }
 
 #[derive(Debug)]
-pub(in crate::backend::quic) struct Tunnel {
+pub(super) struct Tunnel {
     stream: TcpStream,
-    pub(in crate::backend::quic) remote: SocketAddr,
+    pub(super) remote: SocketAddr,
     unsent: Mutex<Unsent>,
     /// Notified when a write has left a rest.
     blocked: Notify,
@@ -95,7 +91,7 @@ struct Unsent {
 
 impl Tunnel {
     /// Waits until the TCP connection has ended.
-    pub(in crate::backend::quic) async fn ended(&self) -> AssociationError {
+    pub(super) async fn ended(&self) -> AssociationError {
         AssociationError::Connection(format!("TCP: {}", self.ended.wait().await))
     }
 
@@ -159,8 +155,8 @@ impl Tunnel {
 
 /// quinn's end of a [`Tunnel`]. Dropping it ends the TCP connection.
 #[derive(Debug)]
-pub(in crate::backend::quic) struct Socket {
-    pub(in crate::backend::quic) tunnel: Arc<Tunnel>,
+pub(super) struct Socket {
+    pub(super) tunnel: Arc<Tunnel>,
     local: SocketAddr,
     received: Mutex<BytesMut>,
 }
