@@ -9,8 +9,8 @@
 //! The limit of this rule is that a single flow with less than a tenth of its link becomes cautious too. So beside a BBR flow that keeps
 //! overflowing a short buffer at 10 Mbit/s or less, it can fall to a few percent of the link.
 
-use super::crowd::{CrossTraffic, Reading};
-use super::growth::SLOW;
+use super::rates::SLOW;
+use super::reading::{CrossTraffic, Reading};
 
 /// A flow that has had this part of the link is not one of many. It stays bold for so long.
 const MAJOR_SHARE: f64 = 0.1;

@@ -20,9 +20,9 @@
 
 use std::time::Instant;
 
-use super::crowd::{CrossTraffic, Reading};
-use super::delay::{Mark, Sample};
+use super::measurement::{Mark, Sample};
 use super::probe::{MIN_RATE, Prober};
+use super::reading::{CrossTraffic, Reading};
 use super::standing::{MAX_STOOD, Observation, Role, Standing};
 
 /// After so many seconds each of these begins. Competing takes full effect at [`MAX_STOOD`].

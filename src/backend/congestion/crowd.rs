@@ -42,8 +42,9 @@
 
 use super::caution::Caution;
 use super::census::Report;
-use super::growth::{SLOW, STEPS_TO_DOUBLE};
 use super::probe::MIN_RATE;
+use super::rates::{SLOW, STEPS_TO_DOUBLE};
+use super::reading::{CrossTraffic, Reading};
 
 /// A shorter delay is no queue. This is also the target of a fast flow.
 const MIN_QUEUE_SECS: f64 = 0.003;
@@ -89,34 +90,6 @@ const PROBING_SECS: f64 = 1.5;
 /// Loss is heavy if so many more packets are lost than this part of the acknowledged ones.
 const HEAVY_LOSS_PACKETS: f64 = 4.0;
 const HEAVY_LOSS_PART: f64 = 0.08;
-
-/// One measured packet, and the flow's state.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Reading {
-    /// Its delay above the least, and an estimate of the queue that the least delay includes.
-    pub(super) visible: f64,
-    pub(super) hidden: f64,
-    /// The estimate of the link's [jitter](super::jitter).
-    pub(super) jitter: f64,
-    /// Since the last one was sent.
-    pub(super) passed: f64,
-    /// What the flow has really sent of late, which may be less than the pacer's rate.
-    pub(super) sending: f64,
-    /// That of the link, if probes have measured it.
-    pub(super) capacity: Option<f64>,
-    pub(super) cross_traffic: CrossTraffic,
-}
-
-/// What the flow knows of others on its link.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum CrossTraffic {
-    /// Probes have shown that it is alone.
-    None,
-    Unknown,
-    /// A queue stands that is no jitter.
-    Suspected,
-    Competing,
-}
 
 /// One flow's view of the crowd. Times count only while the flow measures.
 #[derive(Debug, Clone, Default)]

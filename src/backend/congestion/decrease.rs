@@ -1,6 +1,7 @@
 //! After the delay has risen: finds out how much the link carries, and how long the queue has become.
 
-use super::delay::{Mark, OTHERS_TOLERANCE, Rise, Sample};
+use super::delay::{OTHERS_TOLERANCE, Rise};
+use super::measurement::{Mark, Sample};
 use super::thresholds::FLAT;
 
 /// A decrease goes at least this far below what arrives, so that the queue empties and other flows can grow.

@@ -20,8 +20,9 @@ use std::ops::Range;
 use std::time::Instant;
 
 use super::competition::Competition;
-use super::growth::SLOW;
 use super::jitter::Jitter;
+use super::measurement::{Measured, Sample};
+use super::rates::SLOW;
 use super::standing::Observation;
 use super::thresholds::{FLAT, JITTER_TOLERANCE, TOLERANCE};
 
@@ -68,46 +69,6 @@ const ROUND_TRIP_MEMORY: f64 = 3.0;
 
 /// Enough samples for the longest patience.
 const MOST_SAMPLES: usize = 255;
-
-/// A packet's position in the flow: when it was sent, and how many bytes were sent before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Mark {
-    pub(crate) at: Instant,
-    pub(crate) bytes: u64,
-}
-
-impl Mark {
-    pub(super) fn seconds_since(self, earlier: Self) -> f64 {
-        self.at.duration_since(earlier.at).as_secs_f64()
-    }
-
-    pub(super) fn bytes_since(self, earlier: Self) -> f64 {
-        self.bytes.saturating_sub(earlier.bytes) as f64
-    }
-}
-
-/// The peer's echo of a timestamp.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Measured {
-    pub(crate) sent: Mark,
-    /// The peer's clock when the timestamp arrived, minus this node's when it left. The peer may say anything.
-    pub(crate) micros: i64,
-    /// When the echo came.
-    pub(crate) back: Instant,
-}
-
-/// How long one packet took. Only differences between delays have a meaning.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Sample {
-    pub(super) sent: Mark,
-    pub(super) delay: f64,
-}
-
-impl Sample {
-    pub(super) fn arrived_after(self, earlier: Self) -> f64 {
-        (self.sent.seconds_since(earlier.sent) + self.delay - earlier.delay).max(0.0)
-    }
-}
 
 /// The delay was too long from the sample `first` to the sample `last`.
 #[derive(Debug, Clone, Copy)]

@@ -1,6 +1,7 @@
 //! How fast the rate grows while the delay is short.
 
 use super::delay::Delays;
+use super::rates::{SLOW, STEPS_TO_DOUBLE};
 use super::thresholds::SPARE;
 
 /// In the startup, the rate grows by about this part in each round trip. Faster growth would build a longer queue before the
@@ -15,17 +16,12 @@ const LONGEST_STEP: f64 = 0.35;
 /// The first step after a decrease. A decrease takes more from a faster flow, but a step does not give it as much more. So the rates
 /// of several flows converge.
 const FIRST_STEP: f64 = 24_000.0;
-/// Below this rate a flow is slow. Its first step is smaller, because the steps of many slow flows add up to a long queue.
-pub(super) const SLOW: f64 = 1_000_000.0;
 
 /// Jitter enlarges a step to at most this part of the rate.
 const LARGEST_STEP: f64 = 0.15;
 
 /// A [cautious](super::caution) step is this part of the rate.
 const CAUTIOUS_STEP: f64 = 0.03;
-
-/// The step doubles after this many steps, so that the flow finds any rate within seconds.
-pub(super) const STEPS_TO_DOUBLE: f64 = 2.0;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Growth {

@@ -13,7 +13,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use super::delay::{Mark, Sample};
+use super::measurement::{Mark, Sample};
 
 /// A train has what the flow sends in this time, but at least so many bytes.
 const TRAIN_TIME: f64 = 0.004;

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::delay::{Delays, Mark, Measured};
+use super::delay::Delays;
+use super::measurement::{Mark, Measured};
 use super::{Ack, LowDelay};
 
 /// The least time between two measurements of the delay.

@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use super::super::delay::{Delays, Sample};
+use super::super::delay::Delays;
+use super::super::measurement::Sample;
 use super::super::probe::Prober;
 use super::super::{Ack, Growth, LowDelay, Mark, Measured};
 use super::links::{link, model, ours, quiet, share};
