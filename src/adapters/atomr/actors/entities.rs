@@ -3,7 +3,7 @@
 //! A message to an entity is a tell to its owner, with a `tag` that names the placement by which it was sent. An owner never
 //! forwards a message. It returns one that it cannot take, and the sender sends that to the next owner before any later one.
 //!
-//! * `entity` is what an application implements, and `reference` what it sends with.
+//! * `entity` is what an application implements, and `reference` what it sends with. `naming` makes an entity's path.
 //! * On the sending side, each entity has a `route`, with a `link` to its owner and the messages that are `held`. The `router` has all routes.
 //! * On the owner, each entity has a `slot` with a `delivery` for each message, and a task that runs its `life`. The `host` has all slots.
 
@@ -13,6 +13,7 @@ mod held;
 mod host;
 mod life;
 mod link;
+mod naming;
 mod reference;
 mod route;
 mod router;
@@ -27,8 +28,10 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-pub use self::entity::{Entity, EntityError, EntityKind, Instance, StartFailure};
+pub use self::entity::{Entity, EntityKind, Instance, StartFailure};
 use self::host::Host;
+use self::life::Kind;
+pub use self::naming::EntityError;
 pub use self::reference::{Entities, EntityRef};
 use self::router::Router;
 use self::tag::Direction;
@@ -76,6 +79,29 @@ impl RemoteActors {
 }
 
 impl Region {
+    /// Declares a kind of entity. Unless this node `is_host`, it only sends.
+    pub(crate) fn declare<E, F>(
+        &self,
+        EntityKind { name, idle_timeout, .. }: EntityKind,
+        (is_host, is_singleton): (bool, bool),
+        start: impl Fn(Instance<E>) -> F + Send + Sync + 'static,
+    ) -> Result<Entities<E::Msg>, EntityError>
+    where
+        E: Entity,
+        F: Future<Output = Result<E, StartFailure>> + Send + 'static,
+    {
+        let path = naming::path(&name, "")?;
+        if is_host {
+            let kind = match is_singleton {
+                true => Kind::new(Some(path.into()), Duration::MAX, start),
+                false => Kind::new(None, idle_timeout, start),
+            };
+            self.0.entities.host.declare(&name, kind)?;
+            self.0.entities.news.notify_one();
+        }
+        Ok(Entities::new(&self.0, name.into()))
+    }
+
     /// `has_lease` says whether this member may start a handler now.
     pub(crate) fn start(
         &self,

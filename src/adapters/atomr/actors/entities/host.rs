@@ -10,9 +10,9 @@ use super::super::Inner;
 use super::super::incoming::undecodable;
 use super::delivery::{Delivery, send_back};
 use super::life::{self, Kind};
+use super::naming::{self, EntityError};
 use super::slot::{Order, Slot};
 use super::tag::{self, Tag};
-use super::{EntityError, entity};
 use crate::adapters::atomr::actors::mailbox::has_memory;
 use crate::adapters::atomr::placement::{Claims, Handover, Key, KindId, Placement, ProcessId};
 use crate::messaging::sink::{Arrival, Obstacle, Undelivered};
@@ -138,7 +138,7 @@ impl Host {
             );
         }
         drop(state);
-        let valid = tag::split(path).filter(|(name, key)| entity::path(name, key).is_ok());
+        let valid = tag::split(path).filter(|(name, key)| naming::path(name, key).is_ok());
         let (name, _) = valid.ok_or_else(|| undecodable("no entity can have this path".into()))?;
         let (mut state, key) = (self.state.write(), Key::new(name, path));
         if state.is_closed || tag.epoch != state.placement.epoch {

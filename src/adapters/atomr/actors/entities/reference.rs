@@ -22,10 +22,8 @@ use super::super::handle::receiver;
 use super::super::mailbox::local_window;
 use super::super::remote::encode;
 use super::super::{ASK_PATH, Inner};
-use super::Region;
-use super::entity::{self, Entity, EntityError, EntityKind, Instance, StartFailure};
-use super::life::Kind;
 use super::link::Link;
+use super::naming::{self, EntityError};
 use super::route::{Progress, Route};
 use super::tag::{self, AskTag};
 use crate::error::{AssociationError, CallError, SendError};
@@ -45,38 +43,17 @@ pub struct Entities<M> {
     messages: PhantomData<fn(M)>,
 }
 
-impl Region {
-    /// Declares a kind of entity. Unless this node `is_host`, it only sends.
-    pub(crate) fn declare<E, F>(
-        &self,
-        EntityKind { name, idle_timeout, .. }: EntityKind,
-        (is_host, is_singleton): (bool, bool),
-        start: impl Fn(Instance<E>) -> F + Send + Sync + 'static,
-    ) -> Result<Entities<E::Msg>, EntityError>
-    where
-        E: Entity,
-        F: Future<Output = Result<E, StartFailure>> + Send + 'static,
-    {
-        let path = entity::path(&name, "")?;
-        if is_host {
-            let kind = match is_singleton {
-                true => Kind::new(Some(path.into()), Duration::MAX, start),
-                false => Kind::new(None, idle_timeout, start),
-            };
-            self.0.entities.host.declare(&name, kind)?;
-            self.0.entities.news.notify_one();
-        }
-        Ok(Entities { actors: Arc::clone(&self.0), name: name.into(), messages: PhantomData })
-    }
-}
-
 impl<M> Entities<M> {
+    pub(super) fn new(actors: &Arc<Inner>, name: Arc<str>) -> Self {
+        Self { actors: Arc::clone(actors), name, messages: PhantomData }
+    }
+
     /// Returns a reference to the entity with this `key`. Its first message starts it.
     ///
     /// # Errors
     /// [`EntityError::KeyTooLong`]: the key has more than 1024 bytes.
     pub fn get(&self, key: impl AsRef<str>) -> Result<EntityRef<M>, EntityError> {
-        Ok(EntityRef::at(&self.actors, &entity::path(&self.name, key.as_ref())?))
+        Ok(EntityRef::at(&self.actors, &naming::path(&self.name, key.as_ref())?))
     }
 }
 
@@ -347,6 +324,6 @@ impl<'de, M> Deserialize<'de> for EntityRef<M> {
         let path = String::deserialize(deserializer)?;
         let (name, key) =
             tag::split(&path).ok_or_else(|| D::Error::custom("this is no path of an entity"))?;
-        Ok(Self::at(&receiver()?, &entity::path(name, key).map_err(D::Error::custom)?))
+        Ok(Self::at(&receiver()?, &naming::path(name, key).map_err(D::Error::custom)?))
     }
 }
