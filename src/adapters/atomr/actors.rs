@@ -3,7 +3,8 @@
 //! An [`ActorRef`] to an actor on another node queues each message for its peer before `tell` returns, so the order is kept. The
 //! queues ignore their budgets for these messages, because `ActorRef::tell` can neither wait nor refuse.
 //!
-//! * `remote` sends, and `incoming` receives. `handle` has the references in messages, and `ask` and `asker` the replies.
+//! * `remote` sends, and `incoming` receives what passes the `checks`.
+//! * `handle` has the references in messages, and `ask` and `asker` the replies.
 //! * `watch` is the watching side of death watch, and `watchers` the watched side. `monitor` checks the nodes of both.
 //! * `exposure` has the exposed actors, `mailbox` observes what they handle, and `sweeper` notices that they have stopped.
 //! * `startup` lets early messages wait for their actor, and `members` takes the news of a cluster.
@@ -36,6 +37,7 @@ use crate::wire::frame::FrameError;
 
 mod ask;
 mod asker;
+mod checks;
 mod entities;
 mod exposure;
 mod handle;
@@ -57,7 +59,7 @@ pub use entities::{Entities, Entity, EntityError, EntityKind, EntityRef, Instanc
 use exposure::Exposures;
 pub use handle::{ActorHandle, Watchable};
 use incoming::{Incoming, NoActorMessages};
-pub use remote::remote_sender;
+pub use mailbox::remote_sender;
 use remote::{RemoteActor, typed};
 use startup::Startup;
 use sweeper::Sweeper;

@@ -16,8 +16,8 @@ use tokio::sync::oneshot;
 use tokio::time::sleep_until;
 
 use super::asker::Asker;
+use super::checks::{no_receiver, undecodable};
 use super::handle::{ActorHandle, is_decoding, receiver};
-use super::incoming::{no_receiver, undecodable};
 use super::remote::{RemoteActor, encode};
 use super::{ASK_PATH, Inner, NO_REPLY, REPLY, WITHDRAWN_PATH};
 use crate::error::{AssociationError, CallError};

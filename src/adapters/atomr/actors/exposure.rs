@@ -4,15 +4,17 @@ use std::any::Any;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use atomr_core::actor::ActorRef;
+use atomr_core::actor::{Actor, ActorPath, ActorRef, ActorSystem, Context, Props, UntypedActorRef};
+use atomr_core::prelude::async_trait;
 use serde::de::DeserializeOwned;
 
 use super::Inner;
-use super::incoming::Target;
-use super::mailbox::Mailbox;
+use super::mailbox::{Mailbox, RealSender};
 use super::remote::RemoteActor;
+use crate::messaging::sink::{Arrival, Undelivered};
 use crate::node_state::NodeState;
 use crate::util::sync::{Mutex, RwLock};
+use crate::wire::frame::RemoteTellRef;
 
 /// Tells apart the actors that are exposed at one path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -31,6 +33,21 @@ pub(super) struct Exposed {
     pub(super) exposed_by: Weak<Inner>,
     /// Set before its watchers are told.
     is_retired: AtomicBool,
+}
+
+/// Takes an actor's messages from the wire, whatever their type.
+pub(super) trait Target: Any + Send + Sync {
+    fn deliver(
+        &self,
+        actors: &Inner,
+        exposed: &Arc<Exposed>,
+        tell: &RemoteTellRef<'_>,
+        sender: RealSender,
+        arrival: Option<Arrival<'_>>,
+    ) -> Result<(), Undelivered>;
+    fn untyped(&self) -> UntypedActorRef;
+    fn has_ended(&self) -> bool;
+    fn watch_from(&self, sentry: &mut Context<Sentry>);
 }
 
 /// A path can have several actors, because a parent does not wait for its children when it stops, and its successor starts new ones.
@@ -112,5 +129,42 @@ impl Exposures {
         if at_path.is_empty() {
             all.remove(&exposed.path);
         }
+    }
+}
+
+/// An actor, because atomr tells only actors when an actor stops. It watches those that it is sent, and forgets those that have stopped.
+pub(super) struct Sentry {
+    /// A closure, because [`Inner`] in a field would make each of the actor's methods slow to compile.
+    sweep_path: Arc<dyn Fn(&str) + Send + Sync>,
+}
+
+impl Sentry {
+    pub(super) fn start(
+        system: &ActorSystem,
+        exposed_by: Weak<Inner>,
+    ) -> Option<ActorRef<Arc<Exposed>>> {
+        // An actor system may have several nodes.
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let name = format!("cluster-quic-sentry-{}", NEXT.fetch_add(1, Ordering::Relaxed));
+        let sweep_path = Arc::new(move |path: &str| {
+            let Some(actors) = exposed_by.upgrade() else { return };
+            let at_path = actors.exposures.all_at(path);
+            at_path.iter().filter(|it| it.actor.has_ended()).for_each(|it| _ = it.retire());
+        });
+        let new = move || Self { sweep_path: sweep_path.clone() };
+        system.actor_of(Props::create(new), &name).ok()
+    }
+}
+
+#[async_trait]
+impl Actor for Sentry {
+    type Msg = Arc<Exposed>;
+
+    async fn handle(&mut self, ctx: &mut Context<Self>, exposed: Arc<Exposed>) {
+        exposed.actor.watch_from(ctx);
+    }
+
+    async fn on_terminated(&mut self, _: &mut Context<Self>, path: &ActorPath) {
+        (self.sweep_path)(&path.to_string_without_address());
     }
 }

@@ -10,7 +10,7 @@ use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::task::coop;
 
-use super::incoming::MAX_PATH;
+use super::checks::MAX_PATH;
 use super::remote::{RemoteActor, encode, typed};
 use super::{Inner, split};
 use crate::error::SendError;

@@ -1,16 +1,16 @@
 //! [`Incoming`]: passes the tells that a node receives to its exposed actors.
 
-use std::any::{Any, type_name};
+use std::any::type_name;
 use std::sync::Arc;
 
 use atomr_core::actor::{ActorRef, Context, UntypedActorRef};
 use serde::de::DeserializeOwned;
 
+use super::checks::{MAX_PATH, compare_types, no_receiver, undecodable};
 use super::entities::Tag;
-use super::exposure::Exposed;
+use super::exposure::{Exposed, Sentry, Target};
 use super::mailbox::RealSender;
 use super::remote::RemoteActor;
-use super::sweeper::Sentry;
 use super::{
     ASK_PATH, Inner, NO_REPLY, REPLY, STOP, TERMINATED, UNWATCH, WATCH, WITHDRAWN_PATH, split,
 };
@@ -18,26 +18,7 @@ use crate::messaging::sink::{Arrival, Obstacle, RemoteMessageSink, Undelivered};
 use crate::payload::{cbor, raw};
 use crate::transport::ClusterTransport;
 use crate::wire::address::Address;
-use crate::wire::call::Refusal;
 use crate::wire::frame::RemoteTellRef;
-
-/// The greatest length of a sender's path in bytes. A message holds a copy of it, in parts.
-pub(super) const MAX_PATH: usize = 4096;
-
-/// Takes an actor's messages from the wire, whatever their type.
-pub(super) trait Target: Any + Send + Sync {
-    fn deliver(
-        &self,
-        actors: &Inner,
-        exposed: &Arc<Exposed>,
-        tell: &RemoteTellRef<'_>,
-        sender: RealSender,
-        arrival: Option<Arrival<'_>>,
-    ) -> Result<(), Undelivered>;
-    fn untyped(&self) -> UntypedActorRef;
-    fn has_ended(&self) -> bool;
-    fn watch_from(&self, sentry: &mut Context<Sentry>);
-}
 
 impl<M: DeserializeOwned + Send + 'static> Target for ActorRef<M> {
     fn deliver(
@@ -75,28 +56,8 @@ impl<M: DeserializeOwned + Send + 'static> Target for ActorRef<M> {
     }
 }
 
-/// `None` if the names of two types differ in more than their modules.
-pub(super) fn compare_types(own: &str, manifest: &str) -> Option<cbor::Sender> {
-    fn without_modules(name: &str) -> impl Iterator<Item = &str> {
-        let paths = name.split_inclusive(['<', '>', '(', ')', '[', ']', ',', ';', '&', ' ']);
-        paths.map(|path| path.rsplit_once("::").map_or(path, |(_, last)| last))
-    }
-    if own == manifest {
-        return Some(cbor::Sender::SameType);
-    }
-    without_modules(own).eq(without_modules(manifest)).then_some(cbor::Sender::Namesake)
-}
-
-pub(super) fn no_receiver(text: String) -> Undelivered {
-    Undelivered::new(Refusal::NoHandler, text)
-}
-
 fn not_exposed(path: &str) -> Undelivered {
     no_receiver(format!("no actor is exposed at {path}"))
-}
-
-pub(super) fn undecodable(text: String) -> Undelivered {
-    Undelivered::new(Refusal::Undecodable, text)
 }
 
 /// The node's sink: it passes tells to the exposed actors, and the rest to the application's own sink.

@@ -7,19 +7,19 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, Weak};
+use std::sync::{Arc, Weak};
 
 use atomr_core::actor::{
-    ActorPath, ActorRef, Address as AtomrAddress, RemoteRef, RemoteSystemMsg, Sender,
-    SerializedMessage, UntypedActorRef,
+    ActorPath, ActorRef, RemoteRef, RemoteSystemMsg, Sender, SerializedMessage, UntypedActorRef,
 };
+use serde::Serialize;
 use tokio::sync::{Notify, watch};
 use tokio::task;
 use tokio::time::timeout;
 
 use super::Inner;
 use super::exposure::Exposed;
-use super::remote::RemoteActor;
+use super::remote::{NO_PATH, RemoteActor, is_no_sender, typed};
 use crate::error::CallError;
 use crate::messaging::sink::Arrival;
 use crate::node_state::NodeState;
@@ -311,16 +311,6 @@ impl Drop for Token {
     }
 }
 
-/// The path in the sender of a message that has none.
-static NO_PATH: LazyLock<ActorPath> = LazyLock::new(|| {
-    let (protocol, system) = Default::default();
-    ActorPath::root(AtomrAddress { protocol, system, host: None, port: None })
-});
-
-pub(super) fn is_no_sender(path: &ActorPath) -> bool {
-    *path == *NO_PATH
-}
-
 impl Token {
     fn into_sender(self: Arc<Self>) -> Sender {
         match self.sender {
@@ -335,8 +325,22 @@ tokio::task_local! {
     static REAL_SENDER: RefCell<Option<Arc<RemoteActor>>>;
 }
 
+/// Returns a handle for answering the actor that sent the present message, if it is on another node. `M` is the type
+/// of its messages. Pass `ctx.sender()`.
+///
+/// The sender must have sent with `tell_from`, and must be [exposed](super::RemoteActors::expose_actor) on its node.
+/// Prefer [`RemoteActors::sender`](super::RemoteActors::sender), which also answers actors of this node.
+pub fn remote_sender<M: Serialize + Send + 'static>(sender: &Sender) -> Option<ActorRef<M>> {
+    match sender {
+        Sender::Remote { path, handle } if !is_no_sender(path) => {
+            Some(typed(without_token(handle)))
+        }
+        _ => None,
+    }
+}
+
 /// The same actor as `handle`, in a reference that may be kept without leaving a message unsettled.
-pub(super) fn without_token(handle: &Arc<dyn RemoteRef>) -> Arc<dyn RemoteRef> {
+fn without_token(handle: &Arc<dyn RemoteRef>) -> Arc<dyn RemoteRef> {
     let real = REAL_SENDER.sync_scope(RefCell::default(), || {
         handle.path();
         REAL_SENDER.with(RefCell::take)

@@ -2,15 +2,14 @@
 
 use std::any::type_name;
 use std::fmt;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, LazyLock, OnceLock, Weak};
 
 use atomr_core::actor::{
-    ActorPath, ActorRef, RemoteRef, RemoteSystemMsg, Sender, SerializedMessage,
+    ActorPath, ActorRef, Address as AtomrAddress, RemoteRef, RemoteSystemMsg, SerializedMessage,
 };
 use bytes::BytesMut;
 use serde::Serialize;
 
-use super::mailbox::{is_no_sender, without_token};
 use super::{Inner, REPLY, STOP, TERMINATED, UNWATCH, WATCH};
 use crate::error::{CallError, PeerError, SendError};
 use crate::messaging::sink::{Obstacle, Undelivered};
@@ -29,20 +28,6 @@ use crate::wire::address::Address;
 use crate::wire::frame::{FrameError, RemoteTellRef};
 use crate::wire::lane::Lane;
 use crate::wire::typed::MAX_PLAIN;
-
-/// Returns a handle for answering the actor that sent the present message, if it is on another node. `M` is the type
-/// of its messages. Pass `ctx.sender()`.
-///
-/// The sender must have sent with `tell_from`, and must be [exposed](super::RemoteActors::expose_actor) on its node.
-/// Prefer [`RemoteActors::sender`](super::RemoteActors::sender), which also answers actors of this node.
-pub fn remote_sender<M: Serialize + Send + 'static>(sender: &Sender) -> Option<ActorRef<M>> {
-    match sender {
-        Sender::Remote { path, handle } if !is_no_sender(path) => {
-            Some(typed(without_token(handle)))
-        }
-        _ => None,
-    }
-}
 
 /// An actor that is reached by its path: on another node, or through an [`ActorHandle`](super::ActorHandle) on this one.
 pub(super) struct RemoteActor {
@@ -241,6 +226,16 @@ impl RemoteRef for RemoteActor {
         };
         self.notify(manifest, &path_for_others(other));
     }
+}
+
+/// The path in the sender of a message that has none.
+pub(super) static NO_PATH: LazyLock<ActorPath> = LazyLock::new(|| {
+    let (protocol, system) = Default::default();
+    ActorPath::root(AtomrAddress { protocol, system, host: None, port: None })
+});
+
+pub(super) fn is_no_sender(path: &ActorPath) -> bool {
+    *path == *NO_PATH
 }
 
 /// The path of `actor` for another node: short if the actor is on this node, else with its address.

@@ -4,16 +4,13 @@
 //! `pre_start` or `post_stop` panics, and stops the watchers too when the system terminates. So atomr's own notice only makes the
 //! sweeper look sooner, for the actors that somebody watches.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
-use atomr_core::actor::{Actor, ActorPath, ActorRef, ActorSystem, Context, Props};
-use atomr_core::prelude::async_trait;
+use atomr_core::actor::{ActorRef, ActorSystem};
 use tokio::time::sleep;
 
-use super::Inner;
-use super::exposure::Exposed;
+use super::exposure::{Exposed, Sentry};
 use crate::util::sync::Mutex;
 
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
@@ -76,39 +73,5 @@ impl Sweeper {
             }
         }
         left.try_into().unwrap_or(u32::MAX)
-    }
-}
-
-/// An actor, because atomr tells only actors when an actor stops. It watches those that it is sent, and forgets those that have stopped.
-pub(super) struct Sentry {
-    /// A closure, because [`Inner`] in a field would make each of the actor's methods slow to compile.
-    sweep_path: Arc<dyn Fn(&str) + Send + Sync>,
-}
-
-impl Sentry {
-    fn start(system: &ActorSystem, exposed_by: Weak<Inner>) -> Option<ActorRef<Arc<Exposed>>> {
-        // An actor system may have several nodes.
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let name = format!("cluster-quic-sentry-{}", NEXT.fetch_add(1, Ordering::Relaxed));
-        let sweep_path = Arc::new(move |path: &str| {
-            let Some(actors) = exposed_by.upgrade() else { return };
-            let at_path = actors.exposures.all_at(path);
-            at_path.iter().filter(|it| it.actor.has_ended()).for_each(|it| _ = it.retire());
-        });
-        let new = move || Self { sweep_path: sweep_path.clone() };
-        system.actor_of(Props::create(new), &name).ok()
-    }
-}
-
-#[async_trait]
-impl Actor for Sentry {
-    type Msg = Arc<Exposed>;
-
-    async fn handle(&mut self, ctx: &mut Context<Self>, exposed: Arc<Exposed>) {
-        exposed.actor.watch_from(ctx);
-    }
-
-    async fn on_terminated(&mut self, _: &mut Context<Self>, path: &ActorPath) {
-        (self.sweep_path)(&path.to_string_without_address());
     }
 }

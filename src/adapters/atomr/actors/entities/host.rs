@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
 use super::super::Inner;
-use super::super::incoming::undecodable;
+use super::super::checks::undecodable;
 use super::delivery::{Delivery, send_back};
 use super::life::{self, Kind};
 use super::naming::{self, EntityError};

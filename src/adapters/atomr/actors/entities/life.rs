@@ -14,7 +14,7 @@ use tokio::task::coop;
 use tokio::time::{sleep, timeout};
 
 use super::super::Inner;
-use super::super::incoming::compare_types;
+use super::super::checks::compare_types;
 use super::delivery::{Cause, Delivery, send_back};
 use super::entity::{Entity, Instance, StartFailure};
 use super::slot::{Next, Order, Slot};
