@@ -174,7 +174,9 @@ fn the_pure_modules_know_no_clock_and_no_runtime() {
     let pure = [
         "adapters/atomr/cluster/listing.rs",
         "adapters/atomr/cluster/protocol.rs",
+        "adapters/atomr/cluster/protocol/acceptor.rs",
         "adapters/atomr/cluster/protocol/consensus.rs",
+        "adapters/atomr/cluster/protocol/contact.rs",
         "adapters/atomr/cluster/protocol/founding.rs",
         "adapters/atomr/cluster/protocol/heartbeats.rs",
         "adapters/atomr/cluster/protocol/lease.rs",

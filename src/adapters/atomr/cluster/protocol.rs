@@ -3,8 +3,9 @@
 //! The members agree on a sequence of numbered [`View`]s. Each view is chosen by the voters of the one before.
 //!
 //! * `founding` finds a cluster, or makes its view 0.
-//! * `heartbeats` renews this member's lease, and measures the silence of the others.
-//! * `planning` says what the next view should be, `quorum` who may choose it, and `consensus` runs Paxos to choose it.
+//! * `heartbeats` renews this member's lease, and measures the silence of the others. It keeps a `contact` for each.
+//! * `planning` says what the next view should be, `quorum` who may choose it, and `consensus` runs Paxos to choose it,
+//!   in which each voter is an `acceptor`.
 //! * `hosting` says which members host entities, and `leaving` ends a membership.
 //!
 //! # Why only one process is the oldest
@@ -29,7 +30,9 @@ use crate::adapters::atomr::placement::Handover;
 pub(super) use crate::adapters::atomr::placement::ProcessId;
 use crate::wire::address::Address;
 
+mod acceptor;
 mod consensus;
+mod contact;
 mod founding;
 mod heartbeats;
 mod hosting;
@@ -42,16 +45,17 @@ mod quorum;
 mod tests;
 mod view;
 
-use consensus::{Acceptor, Round};
+use acceptor::Acceptor;
+use consensus::Round;
+use contact::Contact;
+pub(super) use contact::Phase;
 use founding::Search;
 pub(super) use founding::{Census, Obstacle};
-use heartbeats::Contact;
-pub(super) use heartbeats::Phase;
-use hosting::Offer;
 pub(super) use lease::{Lease, RANGE as LEASE_RANGE};
+use message::Body;
 pub(super) use message::Message;
-use message::{Body, Position};
 pub(super) use quorum::{KeepMajorityOrOldest, Voters};
+use view::{Offer, Position};
 pub(super) use view::{Record, Seat, View};
 
 /// A time on this process's own clock.

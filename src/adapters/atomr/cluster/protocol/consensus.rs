@@ -3,9 +3,8 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
-
-use super::heartbeats::End;
+use super::acceptor::Ballot;
+use super::contact::End;
 use super::message::{Body, Paxos, Silences};
 use super::planning::is_change;
 use super::quorum::{Premises, Reports};
@@ -17,28 +16,6 @@ const ROUND_HEARTBEATS: u32 = 6;
 
 /// A voter lets each older one go first for a heartbeat interval, but no more than so many.
 const MAX_DEFERENCE: usize = 3;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(super) struct Ballot {
-    pub(super) round: u32,
-    pub(super) proposer: ProcessId,
-}
-
-/// What a voter has committed itself to for the next view.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Acceptor {
-    pub(super) promised: Option<Ballot>,
-    pub(super) accepted: Option<(Ballot, View)>,
-    /// The members that it has called silent in a promise.
-    #[serde(skip)]
-    barred: BTreeSet<ProcessId>,
-}
-
-impl Acceptor {
-    pub(super) fn supports(&self, member: ProcessId) -> bool {
-        self.accepted.is_none() && !self.barred.contains(&member)
-    }
-}
 
 /// This member's attempt to have a view chosen.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

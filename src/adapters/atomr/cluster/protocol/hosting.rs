@@ -5,26 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
-
 use super::message::Body;
-use super::view::{Seat, View};
+use super::view::{Offer, Seat, View};
 use super::{Membership, ProcessId, Sender, Stage, Time};
 use crate::adapters::atomr::placement::{Handover, KindId, Member, Placement};
-
-/// What a member says about its entities. It only grows, so the order in which offers arrive does not matter.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Offer {
-    pub(super) kinds: BTreeSet<KindId>,
-    /// If so, it owns only the kinds that no other member hosts.
-    pub(super) is_leaving: bool,
-}
-
-impl Offer {
-    fn with(&self, other: &Self) -> Self {
-        Self { kinds: &self.kinds | &other.kinds, is_leaving: self.is_leaving || other.is_leaving }
-    }
-}
 
 impl Seat {
     /// Sets the `offer` and `host_since` of this seat of view `number`, in which both are still those of the previous view.

@@ -1,6 +1,6 @@
 //! Ends a membership: this process's own, or another's on an operator's word or on proof that it has ended.
 
-use super::heartbeats::{End, Phase};
+use super::contact::{End, Phase};
 use super::message::{Body, Farewell};
 use super::quorum::Verdict;
 use super::{Membership, ProcessId, Sender, Stage, Time};

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::consensus::{Acceptor, Ballot};
-use super::hosting::Offer;
-use super::view::{Record, View};
+use super::acceptor::{Acceptor, Ballot};
+use super::view::{Offer, Position, Record, View};
 use super::{ProcessId, Time};
 use crate::adapters::atomr::placement::Handover;
 use crate::wire::address::Address;
@@ -18,12 +17,6 @@ pub(crate) struct Message {
     /// Of the sender's view.
     pub(super) position: Option<Position>,
     pub(super) body: Body,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(super) struct Position {
-    pub(super) cluster: ProcessId,
-    pub(super) number: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]

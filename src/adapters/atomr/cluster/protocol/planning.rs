@@ -1,6 +1,6 @@
 //! What the next view should be.
 
-use super::heartbeats::Phase;
+use super::contact::Phase;
 use super::quorum::{Premises, Reports, Verdict};
 use super::view::{Seat, View};
 use super::{Membership, Time};

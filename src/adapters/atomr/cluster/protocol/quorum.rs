@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use atomr_cluster::{DowningDecision, DowningStrategy, Member, MemberStatus};
 
-use super::heartbeats::End;
+use super::contact::End;
 use super::message::Silences;
 use super::view::View;
 use super::{Membership, ProcessId, Time};

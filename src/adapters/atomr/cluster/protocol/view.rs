@@ -1,14 +1,14 @@
 //! [`View`]: a numbered list of the members, on which they have agreed.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use atomr_cluster::{Member, MemberStatus};
 use serde::{Deserialize, Serialize};
 
 use super::ProcessId;
-use super::hosting::Offer;
 use super::lease::Lease;
-use super::message::Position;
+use crate::adapters::atomr::placement::KindId;
 use crate::wire::address::{Address, Incarnation};
 
 /// 2025, as a Unix time.
@@ -26,6 +26,20 @@ pub(crate) struct Record {
     pub(crate) incarnation: Incarnation,
     pub(crate) roles: Vec<String>,
     pub(crate) lease: Lease,
+}
+
+/// What a member says about its entities. It only grows, so the order in which offers arrive does not matter.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Offer {
+    pub(super) kinds: BTreeSet<KindId>,
+    /// If so, it owns only the kinds that no other member hosts.
+    pub(super) is_leaving: bool,
+}
+
+impl Offer {
+    pub(super) fn with(&self, other: &Self) -> Self {
+        Self { kinds: &self.kinds | &other.kinds, is_leaving: self.is_leaving || other.is_leaving }
+    }
 }
 
 /// A member's entry in a view.
@@ -48,6 +62,12 @@ impl Seat {
         let Record { address, roles, .. } = &self.record;
         Member { address: address.into(), up_number: self.up_number, status, roles: roles.clone() }
     }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(super) struct Position {
+    pub(super) cluster: ProcessId,
+    pub(super) number: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]

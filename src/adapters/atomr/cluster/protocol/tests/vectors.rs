@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 
 use super::*;
-use crate::adapters::atomr::cluster::protocol::consensus::Ballot;
+use crate::adapters::atomr::cluster::protocol::acceptor::Ballot;
 use crate::adapters::atomr::cluster::protocol::message::*;
 use crate::wire::codec;
 
