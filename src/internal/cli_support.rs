@@ -2,8 +2,10 @@
 
 #[cfg(feature = "atomr")]
 pub use crate::adapters::atomr::cluster::operator::{
-    MemberReport, NoReport, Report as ClusterReport, Request, operate,
+    MemberReport, Report as ClusterReport, Request,
 };
+#[cfg(feature = "atomr")]
+pub use crate::adapters::atomr::cluster::operator_client::{NoReport, operate};
 pub use crate::config::values::{duration, listen, lookalike, size};
 use crate::config::{Config, ConfigBuilder, Tcp};
 use crate::error::BindError;

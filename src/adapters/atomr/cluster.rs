@@ -2,8 +2,11 @@
 //!
 //! * `protocol` is the state machine. It gets the time from `clock` and the state of the seeds from `census`.
 //! * Its messages and those of an `operator` travel in an `envelope`, and count only after `admission`.
+//!   `operator_client` is the operator's end.
 //! * `progress` notices that the application has stopped, and `hosting` connects the node's `entities`.
 //! * `listing` turns its listings into atomr's snapshot and events, and `task` connects all that to the node.
+//! * The application reads the `tenure` without that task.
+//! * `removal` says why a membership has ended, and `errors` why a call has failed.
 
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
@@ -37,18 +40,23 @@ mod errors;
 mod hosting;
 mod listing;
 pub(crate) mod operator;
+pub(crate) mod operator_client;
 mod progress;
 mod protocol;
+mod removal;
 mod task;
+mod tenure;
 
 use admission::{Admission, Check};
 use clock::Clock;
-pub use errors::{LeaveError, NotJoined, Removal, StartError};
+pub use errors::{LeaveError, NotJoined, StartError};
 use hosting::Hosting;
 use listing::Listing;
 use progress::ProgressCheck;
 use protocol::{KeepMajorityOrOldest, Lease, Membership, ProcessId, Record, Voters};
-use task::{Command, Driver, Tenure};
+pub use removal::Removal;
+use task::{Command, Driver};
+use tenure::Tenure;
 
 /// How many received messages wait for the state machine.
 const INBOX_MESSAGES: usize = 256;

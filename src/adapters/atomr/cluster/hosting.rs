@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::Removal;
 use super::protocol::{Membership, ProcessId, Stage, Time};
-use super::task::Tenure;
+use super::tenure::Tenure;
 use crate::adapters::atomr::actors::Region;
 use crate::adapters::atomr::placement::Handover;
 use crate::util::standby::time::sleep_until;

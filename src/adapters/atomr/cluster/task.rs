@@ -4,7 +4,6 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use atomr_cluster::{ClusterEvent, ClusterEventBus, GossipPdu};
 use tokio::sync::{mpsc, watch};
@@ -12,13 +11,13 @@ use tokio::time::Instant;
 
 use super::admission::Admission;
 use super::census::CensusTaker;
-use super::clock::Clock;
 use super::envelope::Content;
 use super::hosting::{Hosting, Step};
 use super::listing::Listing;
 use super::operator::{self, Request};
 use super::progress::ProgressCheck;
-use super::protocol::{Census, Membership, Obstacle, ProcessId, Record, Stage, Time};
+use super::protocol::{Census, Membership, Obstacle, ProcessId, Record, Stage};
+use super::tenure::Tenure;
 use super::{Removal, envelope};
 use crate::adapters::atomr::{RemoteActors, notices, send_pdu};
 use crate::error::AssociationError;
@@ -28,7 +27,6 @@ use crate::telemetry::stats::{ClusterStats, PeerState};
 use crate::transport::ClusterTransport;
 use crate::transport::seeds::Seeds;
 use crate::util::standby::time::Interval;
-use crate::util::sync::Mutex;
 use crate::wire::address::Address;
 
 pub(super) enum Command {
@@ -42,25 +40,6 @@ pub(super) enum Command {
 
 /// A listing, and the events that lead to it.
 type Update = (Listing, Vec<ClusterEvent>);
-
-/// What the application reads without waiting for its runtime.
-#[derive(Debug)]
-pub(super) struct Tenure {
-    pub(super) clock: Clock,
-    /// Until when this node is certainly the oldest member. It passes even if the driver does not run, as in a paused process.
-    pub(super) oldest_until: Mutex<Option<Time>>,
-    /// Until when it may start the handlers of entities.
-    pub(super) hosts_until: Mutex<Option<Time>>,
-    /// Whether the application has called `leave`, of which the driver may not know yet.
-    pub(super) is_leaving: AtomicBool,
-}
-
-impl Tenure {
-    pub(super) fn holds(&self, until: &Mutex<Option<Time>>) -> bool {
-        let until = *until.lock();
-        until.is_some_and(|until| self.clock.now() < until)
-    }
-}
 
 pub(super) struct Driver {
     pub(super) membership: Membership,
