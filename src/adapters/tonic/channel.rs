@@ -20,7 +20,7 @@ use super::parts::Parts;
 use super::response::{Receiver, Responded, Sending, Stream};
 use super::{Endpoint, UNLIMITED, caused_by, code_for, encode_headers, status_for};
 use crate::admission::DEFAULT_TIMEOUT;
-use crate::error::{CallError, Limit};
+use crate::error::{CallError, ConnectError, Limit};
 use crate::messaging::rpc::call::{Attempts, FailFast};
 use crate::messaging::rpc::typed_stream;
 use crate::payload::cbor;
@@ -79,8 +79,25 @@ impl Channel {
         Self(Arc::new(Destination::Known(Target::Group(group.clone()))))
     }
 
-    pub(super) fn of_endpoint(endpoint: Endpoint) -> Self {
+    fn of_endpoint(endpoint: Endpoint) -> Self {
         Self(Arc::new(Destination::Endpoint(endpoint)))
+    }
+}
+
+impl Endpoint {
+    /// Connects now. The channel connects again whenever it has to.
+    ///
+    /// # Errors
+    /// [`ConnectError`] as soon as one attempt has failed.
+    pub async fn connect(&self) -> Result<Channel, ConnectError> {
+        let endpoint = self.for_channel();
+        endpoint.reach().await?;
+        Ok(Channel::of_endpoint(endpoint))
+    }
+
+    /// Returns a channel that connects with its first RPC.
+    pub fn connect_lazy(&self) -> Channel {
+        Channel::of_endpoint(self.for_channel())
     }
 }
 

@@ -10,7 +10,6 @@ use http::uri::Authority;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
-use super::Channel;
 use crate::error::{AssociationError, ConnectError, PeerError};
 use crate::transport::{ClusterTransport, Credentials, WeakTransport};
 use crate::util::tasks::{after, until};
@@ -144,23 +143,8 @@ impl Endpoint {
         Self { connect_timeout: Some(limit), ..self }
     }
 
-    /// Connects now. The channel connects again whenever it has to.
-    ///
-    /// # Errors
-    /// [`ConnectError`] as soon as one attempt has failed.
-    pub async fn connect(&self) -> Result<Channel, ConnectError> {
-        let endpoint = self.for_channel();
-        endpoint.reach().await?;
-        Ok(Channel::of_endpoint(endpoint))
-    }
-
-    /// Returns a channel that connects with its first RPC.
-    pub fn connect_lazy(&self) -> Channel {
-        Channel::of_endpoint(self.for_channel())
-    }
-
     /// Channels do not share a node of their own, because it ends with the runtime that has started it.
-    fn for_channel(&self) -> Self {
+    pub(super) fn for_channel(&self) -> Self {
         match &self.node {
             Some(Node::Own(credentials, _)) => self.clone().credentials(credentials.clone()),
             _ => self.clone(),
