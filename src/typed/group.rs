@@ -25,17 +25,13 @@
 
 mod all;
 mod any;
-mod balancer;
 mod call;
 mod incomplete;
 mod persist;
 mod quorum;
 pub(crate) mod rendezvous;
-mod retry;
-mod stream;
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
@@ -43,11 +39,9 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 pub use self::all::Responses;
-use self::balancer::Balancer;
 pub use self::call::{Declaration, GroupCall};
 pub use self::incomplete::Incomplete;
-pub(super) use self::stream::LastSend;
-pub(crate) use self::stream::OpenStream;
+use super::balancer::Balancers;
 use crate::node_state::NodeState;
 use crate::payload::context::CallContext;
 use crate::transport::{ClusterTransport, WeakTransport};
@@ -75,9 +69,6 @@ pub struct Group {
     view: Arc<dyn Fn() -> View + Send + Sync>,
     balancers: Balancers,
 }
-
-/// By the declaration's name, because latencies and failures differ between them.
-type Balancers = Arc<Mutex<BTreeMap<&'static str, Balancer>>>;
 
 /// The members at one moment.
 type View = Arc<[Member]>;

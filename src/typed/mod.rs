@@ -3,17 +3,23 @@
 //! It adds types and their encoding to the calls, subscriptions, streams, tells and gossip of the layers below.
 //!
 //! * `method`, `feed`, `stream` and `topic` are the declarations, and `service` makes a tower service of a method.
-//! * Feeds and streams share `opening`, `receiver`, `frames` and `watch`.
-//! * `group` sends a request to any member, all members, a quorum or the owners of a key.
+//! * Feeds and streams share `opening`, `receiver`, `outflow`, `ending`, `frames` and `watch`.
+//! * `group` sends a request to any member, all members, a quorum or the owners of a key. Its `balancer` chooses a member, `retry`
+//!   says when to try another, and an `open_stream` tells the balancer how it has ended.
 //! * `error` is the error of every declaration, and `status` is a ready-made error for handlers.
 
+mod balancer;
+mod ending;
 mod error;
 pub(crate) mod feed;
 pub(crate) mod frames;
 pub mod group;
 mod method;
+pub(crate) mod open_stream;
 mod opening;
+mod outflow;
 mod receiver;
+mod retry;
 #[cfg(feature = "tower")]
 mod service;
 pub mod status;
@@ -32,7 +38,7 @@ pub use service::MethodClient;
 pub use stream::{Duplex, ItemSender, Upload, Uploading};
 pub use topic::{GossipTopic, Topic};
 #[cfg(feature = "tonic")]
-pub(crate) use {opening::accepted, receiver::Ending, watch::Watch};
+pub(crate) use {ending::Ending, opening::accepted, watch::Watch};
 
 /// Gives a declaration its constructor and its traits, without bounds on its types.
 macro_rules! declaration {

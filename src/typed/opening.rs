@@ -12,8 +12,9 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 
 use super::MethodError;
-use super::receiver::{Ending, Errors, Inflow};
-use super::stream::Outflow;
+use super::ending::Ending;
+use super::outflow::Outflow;
+use super::receiver::{Errors, Inflow};
 use super::watch::Watch;
 use crate::admission::DEFAULT_TIMEOUT;
 use crate::error::{CallError, Limit};

@@ -13,60 +13,20 @@ use serde::de::DeserializeOwned;
 use tokio::task::coop;
 
 use super::MethodError;
-use super::group::OpenStream;
+use super::ending::Ending;
+use super::open_stream::OpenStream;
 use super::watch::Watch;
 use crate::error::{CallError, Limit};
 use crate::messaging::rpc::typed_stream::frames::FrameReader;
 use crate::node_state::NodeState;
 use crate::payload::cbor;
-use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::stats::Measured;
 use crate::util::tasks::SerdeTurn;
 use crate::wire::address::Address;
-use crate::wire::items::{Abort, Frame, Kind};
+use crate::wire::items::{Frame, Kind};
 
 /// A copy in bulk is at least so many times faster than serde.
 const BULK_SPEEDUP: usize = 8;
-
-/// Why no further item comes.
-#[derive(Clone)]
-pub(crate) enum Ending {
-    /// Holds the encoded error.
-    Application(Bytes),
-    Call(CallError),
-    /// The stream was not opened, because of this limit.
-    TooMany(Limit),
-}
-
-impl From<CallError> for Ending {
-    fn from(error: CallError) -> Self {
-        Self::Call(error)
-    }
-}
-
-impl From<Frame> for Ending {
-    fn from(frame: Frame) -> Self {
-        match frame.kind {
-            Kind::Error => Self::Application(frame.body),
-            _ => Self::Call(CallError::aborted(Abort::parse(&frame))),
-        }
-    }
-}
-
-impl Ending {
-    /// For an error of the opening, at a step that `limit` applies to.
-    pub(super) fn at(limit: Limit, error: CallError) -> Self {
-        if error == CallError::TooMany { Self::TooMany(limit) } else { error.into() }
-    }
-
-    pub(super) fn failure(&self) -> Failure {
-        match self {
-            Self::Application(_) => Failure::APPLICATION,
-            Self::Call(error) => error.into(),
-            Self::TooMany(_) => (&CallError::TooMany).into(),
-        }
-    }
-}
 
 /// Makes the errors of one stream. It has no bounds on `E`, because a released type has none.
 pub(super) struct Errors<E> {

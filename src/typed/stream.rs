@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::ItemReceiver;
+use super::outflow::Outflow;
 use super::receiver::{Errors, Inflow};
 use super::watch::Watch;
 use crate::error::{CallError, HandlerExists};
@@ -26,7 +27,6 @@ use crate::typed::frames::encode_value;
 use crate::wire::items::{Frame, Kind};
 pub use duplex::Duplex;
 pub use sender::ItemSender;
-pub(super) use sender::Outflow;
 pub use upload::{Upload, Uploading};
 
 /// The first frame of a stream.

@@ -30,7 +30,7 @@ use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::stats::{Measured, Side};
 use crate::transport::ClusterTransport;
 use crate::typed::frames::encode_value;
-use crate::typed::group::OpenStream;
+use crate::typed::open_stream::OpenStream;
 use crate::util::tasks::until;
 use crate::wire::items::{Abort, Frame, Kind};
 

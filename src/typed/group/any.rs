@@ -10,14 +10,15 @@ use rand_xoshiro::rand_core::Rng;
 use tokio::task::unconstrained;
 use tokio::time::Instant;
 
-use super::balancer::{Balancer, Outcome};
 use super::call::{Attempt, Declaration, GroupCall, Terms};
-use super::retry::{Cause, Retries};
-use super::{Group, Member, OpenStream};
+use super::{Group, Member};
 use crate::error::{AssociationError, CallError};
 use crate::messaging::rpc::call::{Attempts, FailFast};
 use crate::peer::PeerCore;
 use crate::peer::status::Choice;
+use crate::typed::balancer::{Balancer, Outcome};
+use crate::typed::open_stream::OpenStream;
+use crate::typed::retry::{Cause, Retries};
 use crate::typed::status::Status;
 use crate::typed::{MethodError, Repeat};
 use crate::util::standby::time::wait_until;
@@ -138,27 +139,28 @@ async fn run<R, E: 'static>(
         }
         let may_add = may_start && has_choice && resume_at.is_none();
         tokio::select! {
-            biased;
-            Some((member, answer)) = attempts.next() => {
-                if let Some(mut answer) = call.on_answer(member, answer) {
-                    if let (Ok(stream), true) = (&mut answer, call.is_stream) {
-                        track(stream, OpenStream::new(&terms, member));
+                    biased;
+                    Some((member, answer)) = attempts.next() => {
+                        if let Some(mut answer) = call.on_answer(member, answer) {
+                            if let (Ok(stream), true) = (&mut answer, call.is_stream) {
+                                let balancers = terms.group.balancers.clone();
+        track(stream, OpenStream::new(balancers, terms.name, member));
+                            }
+                            return answer;
+                        }
+                        is_due = attempts.is_empty() && resume_at.is_none();
                     }
-                    return answer;
+                    () = wait_until(resume_at) => {
+                        call.tried = call.in_flight.iter().map(|(member, _)| member.id).collect();
+                        (resume_at, is_due) = (None, true);
+                    }
+                    // The attempts in flight go on, because their members may only be paused.
+                    () = all_unreachable(&terms, &call.in_flight), if may_add => is_due = true,
+                    () = wait_until(hedge_at), if may_add => {
+                        let now = Instant::now().into_std();
+                        (hedge_at, is_due) = (None, terms.balancer(|balancer| balancer.budget.withdraw(now)));
+                    }
                 }
-                is_due = attempts.is_empty() && resume_at.is_none();
-            }
-            () = wait_until(resume_at) => {
-                call.tried = call.in_flight.iter().map(|(member, _)| member.id).collect();
-                (resume_at, is_due) = (None, true);
-            }
-            // The attempts in flight go on, because their members may only be paused.
-            () = all_unreachable(&terms, &call.in_flight), if may_add => is_due = true,
-            () = wait_until(hedge_at), if may_add => {
-                let now = Instant::now().into_std();
-                (hedge_at, is_due) = (None, terms.balancer(|balancer| balancer.budget.withdraw(now)));
-            }
-        }
     }
 }
 

@@ -10,13 +10,14 @@ use rand_xoshiro::rand_core::Rng;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Group, OpenStream};
+use super::Group;
 use crate::admission::DEFAULT_TIMEOUT;
 use crate::error::CallError;
 use crate::messaging::rpc::call::{Attempts, FailFast};
 use crate::payload::cbor;
 use crate::peer::pipeline::nesting;
 use crate::peer::status::Choice;
+use crate::typed::open_stream::OpenStream;
 use crate::typed::stream::encode_request;
 use crate::typed::{
     Duplex, Feed, ItemReceiver, ItemSender, Method, MethodError, Repeat, Subscription, Upload,

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 
 use super::call::{Attempt, Declaration, Encoded, Terms};
-use super::retry::{Cause, Retries};
 use crate::identity::Side;
 use crate::messaging::rpc::call::FailFast;
+use crate::typed::retry::{Cause, Retries};
 use crate::typed::{MethodError, Repeat};
 use crate::wire::address::Address;
 

@@ -1,7 +1,6 @@
 //! [`ItemSender`]: sends the items of a typed stream.
 
 use std::fmt;
-use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
@@ -14,44 +13,10 @@ use tokio::time::sleep;
 
 use crate::admission::DEFAULT_TIMEOUT;
 use crate::backend::StreamMonitor;
-use crate::error::CallError;
-use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::typed::MethodError;
-use crate::typed::frames::encode_value;
-use crate::typed::group::LastSend;
+use crate::typed::open_stream::LastSend;
+use crate::typed::outflow::Outflow;
 use crate::typed::receiver::Errors;
-use crate::typed::watch::Watch;
-use crate::util::tasks::SerdeTurn;
-use crate::wire::items::Kind;
-
-pub(in crate::typed) struct Outflow {
-    pub(in crate::typed) writer: FrameWriter,
-    pub(in crate::typed) watch: Watch,
-    turn: SerdeTurn,
-}
-
-impl Outflow {
-    pub(in crate::typed) fn new(writer: FrameWriter, watch: Watch) -> Self {
-        Self { writer, watch, turn: SerdeTurn::default() }
-    }
-
-    pub(super) fn encode(&self, item: &impl Serialize) -> Result<Bytes, CallError> {
-        Ok(self.writer.node.shared_items.share(encode_value(Kind::Item, item)?))
-    }
-
-    pub(super) async fn send(&mut self, frame: Bytes) -> Result<(), CallError> {
-        if self.turn.is_over() {
-            let _memory = self.writer.charge_unsent(&frame);
-            poll_fn(|cx| self.turn.poll_proceed(cx)).await;
-        }
-        self.turn.add(frame.len());
-        self.watch.run(self.writer.send_item(frame)).await?
-    }
-
-    pub(super) async fn finish(mut self, last: Bytes) -> Result<(), CallError> {
-        self.watch.run(self.writer.finish(last)).await?
-    }
-}
 
 /// Sends items to the other side of a [`Duplex`](crate::Duplex).
 ///
@@ -139,7 +104,7 @@ impl<T, E> ItemSender<T, E> {
     /// need not flush.
     ///
     /// # Errors
-    /// Fails if the item cannot be encoded, or the stream has ended. [`CallError::Cancelled`] means that the other side has
+    /// Fails if the item cannot be encoded, or the stream has ended. [`CallError::Cancelled`](crate::CallError::Cancelled) means that the other side has
     /// stopped reading. If it did so because of an error, your receiver may return that error.
     pub fn send(
         &mut self,

@@ -9,13 +9,15 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Cancel, Outflow, encode_error, last};
+use super::{Cancel, encode_error, last};
 use crate::error::{CallError, HandlerExists};
 use crate::payload::cbor;
 use crate::peer::Peer;
 use crate::transport::{ClusterTransport, WeakTransport};
+use crate::typed::ending::Ending;
 use crate::typed::opening::Shape;
-use crate::typed::receiver::{Ending, Errors, Inflow};
+use crate::typed::outflow::Outflow;
+use crate::typed::receiver::{Errors, Inflow};
 use crate::typed::{ItemReceiver, MethodError, Opening, declaration};
 use crate::wire::address::Address;
 

@@ -2,12 +2,10 @@
 
 use std::sync::Arc;
 
-use super::Balancers;
-use super::balancer::Outcome;
-use super::call::Terms;
+use super::balancer::{Balancers, Outcome};
+use super::ending::Ending;
 use crate::error::CallError;
 use crate::payload::cbor;
-use crate::typed::receiver::Ending;
 use crate::util::sync::Mutex;
 
 /// Counts as its member's load until it is dropped. Users cannot name it.
@@ -23,25 +21,24 @@ pub struct OpenStream {
 
 /// Tells the group how the latest send of a duplex stream has ended, because its caller may never read to the stream's end.
 #[derive(Clone, Default)]
-pub(in crate::typed) struct LastSend(Arc<Mutex<Option<Outcome>>>);
+pub(super) struct LastSend(Arc<Mutex<Option<Outcome>>>);
 
 impl LastSend {
-    pub(in crate::typed) fn set(&self, has_succeeded: bool) {
+    pub(super) fn set(&self, has_succeeded: bool) {
         *self.0.lock() = Some(if has_succeeded { Outcome::Succeeded } else { Outcome::Erred });
     }
 }
 
 impl OpenStream {
-    pub(super) fn new(terms: &Terms, member: u64) -> Self {
-        let balancers = terms.group.balancers.clone();
-        Self { balancers, name: terms.name, member, outcome: Outcome::Cancelled, last_send: None }
+    pub(super) fn new(balancers: Balancers, name: &'static str, member: u64) -> Self {
+        Self { balancers, name, member, outcome: Outcome::Cancelled, last_send: None }
     }
 
     pub(super) fn last_send(&mut self) -> LastSend {
         self.last_send.get_or_insert_default().clone()
     }
 
-    pub(in crate::typed) fn on_item(&mut self) {
+    pub(super) fn on_item(&mut self) {
         self.outcome = Outcome::Succeeded;
     }
 
@@ -50,7 +47,7 @@ impl OpenStream {
         self.outcome = if has_succeeded { Outcome::Succeeded } else { Outcome::Erred };
     }
 
-    pub(in crate::typed) fn end(mut self, error: Option<&Ending>) {
+    pub(super) fn end(mut self, error: Option<&Ending>) {
         self.last_send = None;
         self.outcome = match error {
             None => Outcome::Succeeded,

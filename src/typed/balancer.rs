@@ -11,11 +11,13 @@
 //!
 //! Now and then a call is a *probe* of the member that was passed over the longest, so the group notices when it has recovered.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::retry::Budget;
 use crate::typed::status::{Code, Status};
+use crate::util::sync::Mutex;
 
 /// One of so many calls may be a probe, however many members are bad. Counting calls instead of time keeps that share at any rate.
 const PROBE_INTERVAL: u32 = 64;
@@ -81,6 +83,9 @@ impl Health {
         latency.saturating_sub(2 * least) + per_call * self.pending + mean * (self.open_streams + 1)
     }
 }
+
+/// By the declaration's name, because latencies and failures differ between them.
+pub(super) type Balancers = Arc<Mutex<BTreeMap<&'static str, Balancer>>>;
 
 /// How an attempt or a stream has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
