@@ -6,11 +6,11 @@
 //! * Loading: `files` and `pem` read, `load`, `bundle` and `crl` parse, and `validate` checks. `replace` changes what
 //!   an identity trusts.
 //! * Verifying a peer: `verifier` adds `revocation` and `spiffe` to rustls, and `trust` checks open connections again.
-//!   `peer` and `allow_list` decide who may join.
+//!   `peer` and `allow_list` decide by the `peer_identity` who may join.
 //! * Reading certificates: `name`, `distinguished_name` and `issuers`, and for their dates `expiry` and `wall_clock`.
 //! * Explaining faults: `error`, `faults` and `report` for our own files, and `failure` and `diagnosis` for a
 //!   handshake. `redact` keeps keys out of the texts.
-//! * `dev_certs` is the development CA, `secret` derives a CA from a cluster secret,
+//! * `dev_certs` is the development CA, `secret` derives a CA from a cluster secret, `secret_ca` recognises that,
 //!   `provider` is the default cryptography, and `key_log` records TLS secrets.
 
 pub(crate) mod allow_list;
@@ -29,6 +29,7 @@ mod key_log;
 mod load;
 mod name;
 pub(crate) mod peer;
+mod peer_identity;
 pub(crate) mod pem;
 mod provider;
 pub(crate) mod redact;
@@ -36,6 +37,7 @@ mod replace;
 pub(crate) mod report;
 mod revocation;
 mod secret;
+mod secret_ca;
 mod spiffe;
 #[cfg(test)]
 mod tests;
@@ -65,7 +67,7 @@ pub use key_log::KeyLog;
 pub(crate) use load::Pem;
 pub use name::NameMismatch;
 pub(crate) use name::{bare_host, verify_peer_name};
-pub use peer::{Naming, PeerIdentity};
+pub use peer_identity::{Naming, PeerIdentity};
 use provider::crypto_provider;
 pub use secret::ClusterSecret;
 use trust::Trust;

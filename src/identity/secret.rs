@@ -13,6 +13,7 @@ use rcgen::{
 };
 
 use super::dev_certs::names::subject_alt_names;
+use super::secret_ca::{CA_NAME, is_from_secret};
 use super::trust::{Bundle, Trust};
 use super::{Identity, IdentityError, Pem, ROLES, backdated, hex, pem, redact, sha256};
 use crate::util::text::SECRET_MARKER;
@@ -20,8 +21,6 @@ use crate::util::text::SECRET_MARKER;
 const PREFIX: &str = "cqsecret1_";
 const CHECKSUM_BYTES: usize = 4;
 
-/// Begins the name of a secret's CA.
-const CA_NAME: &str = "cluster-quic secret ";
 const SALT: &[u8] = b"cluster-quic cluster secret v1";
 
 /// What precedes an Ed25519 key in PKCS #8 (RFC 8410, section 10.3).
@@ -210,16 +209,6 @@ impl Identity {
             })
         })
     }
-}
-
-/// The peer's certificate is not from a secret that this node has.
-#[derive(Debug, thiserror::Error)]
-#[error("wrong cluster secret")]
-pub(super) struct WrongSecret;
-
-/// Whether a certificate is that of a secret's CA, or names one as its issuer. It goes by the name, so it must never grant trust.
-pub(super) fn is_from_secret(certificate: &[u8]) -> bool {
-    certificate.windows(CA_NAME.len()).any(|window| window == CA_NAME.as_bytes())
 }
 
 fn text_of(key: &[u8; 32]) -> String {

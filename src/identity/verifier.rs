@@ -15,7 +15,7 @@ use super::crl::Crl;
 use super::crypto_provider;
 use super::issuers::Linked;
 use super::revocation::Revocations;
-use super::secret::{WrongSecret, is_from_secret};
+use super::secret_ca::{WrongSecret, is_from_secret};
 use super::spiffe::TrustDomains;
 use crate::wire::address::ANY_HOST;
 

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use quinn::ConnectionError;
 
 use super::{CertificateFailure, CertificateProblem, Side};
-use crate::identity::secret::WrongSecret;
+use crate::identity::secret_ca::WrongSecret;
 use crate::identity::spiffe::ForeignTrustDomain;
 use crate::identity::{diagnosis, iso_utc};
 use crate::util::text::escape_truncated;
