@@ -58,6 +58,7 @@
 #[doc(hidden)]
 mod bbr;
 mod certificates;
+mod inbox;
 mod link;
 #[doc(hidden)]
 mod network;

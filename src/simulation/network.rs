@@ -7,19 +7,17 @@
 //! than the pipe says.
 
 use std::collections::{HashMap, HashSet};
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quinn::AsyncUdpSocket;
 use quinn::udp::Transmit;
 use tokio::time::Instant;
 
 use super::bbr;
+use super::inbox::{Packet, SendFault, SharedInbox};
 use super::pipe::{Counts, Pipe, PipeId, Running, Stalls};
-use super::socket::{Packet, SendFault, SharedInbox, Socket};
 use crate::util::sync::Mutex;
 use crate::util::tasks::after;
 
@@ -133,32 +131,27 @@ impl Network {
         self.0.lock().pipes[pipe.0].counts
     }
 
-    /// A socket at an address; a second one there takes the first one's place.
-    pub fn socket(&self, address: SocketAddr) -> Arc<Socket> {
+    /// The inbox of a new socket, which takes the place of any other at `address`.
+    pub(super) fn bind(&self, address: SocketAddr) -> SharedInbox {
         let inbox = SharedInbox::default();
         self.0.lock().inboxes.insert(address, Arc::clone(&inbox));
-        Arc::new(Socket { network: self.clone(), address, inbox })
+        inbox
+    }
+
+    pub(super) fn inbox(&self, address: SocketAddr) -> SharedInbox {
+        Arc::clone(&self.0.lock().inboxes[&address])
+    }
+
+    /// Chooses the address of a spare socket for the one at `owner`, which has this `inbox`.
+    pub(super) fn add_spare(&self, owner: SocketAddr, inbox: &SharedInbox) -> Option<SocketAddr> {
+        let mut state = self.0.lock();
+        let address = state.spare_address(owner.ip())?;
+        state.owners.insert(address, (owner, Arc::clone(inbox)));
+        Some(address)
     }
 
     pub(super) fn is_bound(&self, address: SocketAddr) -> bool {
         self.0.lock().inboxes.get(&address).is_some_and(|inbox| !inbox.lock().gone)
-    }
-
-    /// Opens spare sockets for the node that now has the socket at `owner`, for `bind_socket_with_spares`.
-    pub fn spares(
-        &self,
-        owner: SocketAddr,
-    ) -> impl Fn() -> io::Result<Arc<dyn AsyncUdpSocket>> + Send + Sync + use<> {
-        let (network, inbox) = (self.clone(), Arc::clone(&self.0.lock().inboxes[&owner]));
-        move || {
-            let mut state = network.0.lock();
-            let address = state.spare_address(owner.ip()).ok_or(io::ErrorKind::AddrInUse)?;
-            state.owners.insert(address, (owner, Arc::clone(&inbox)));
-            drop(state);
-            let spare = network.socket(address);
-            spare.inbox.lock().paused_until = inbox.lock().paused_until;
-            Ok(spare)
-        }
     }
 
     /// From now on sockets take many packets in one send, as on Linux.
@@ -281,13 +274,11 @@ impl Network {
         self.0.lock().trace.clone().unwrap_or_default()
     }
 
-    pub(super) fn send(&self, socket: &Socket, transmit: &Transmit<'_>) {
+    pub(super) fn send(&self, from: SocketAddr, inbox: &SharedInbox, transmit: &Transmit<'_>) {
         let mut state = self.0.lock();
         // One that was unplugged, or whose place was taken.
-        let (owner, inbox) = state
-            .owners
-            .get(&socket.address)
-            .map_or((socket.address, &socket.inbox), |(owner, inbox)| (*owner, inbox));
+        let (owner, inbox) =
+            state.owners.get(&from).map_or((from, inbox), |(owner, inbox)| (*owner, inbox));
         if !state.inboxes.get(&owner).is_some_and(|own| Arc::ptr_eq(own, inbox)) {
             return;
         }
@@ -295,7 +286,7 @@ impl Network {
         state.late += u64::from(closed);
         let segment = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         for contents in transmit.contents.chunks(segment) {
-            state.send(socket.address, contents, transmit);
+            state.send(from, contents, transmit);
         }
     }
 }

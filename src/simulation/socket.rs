@@ -1,109 +1,45 @@
 //! A socket of a simulated network.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use super::inbox::{SendFault, SharedInbox};
 use super::network::Network;
-use super::pipe::Stalls;
-use crate::util::sync::Mutex;
-
-/// A datagram on its way.
-pub(super) struct Packet {
-    pub(super) from: SocketAddr,
-    pub(super) contents: Vec<u8>,
-    pub(super) ecn: Option<quinn::udp::EcnCodepoint>,
-}
-
-/// Why a socket does not send.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SendFault {
-    /// ENOBUFS: the system has no room for another packet.
-    NoBuffers,
-    /// EPERM: a packet filter drops what leaves.
-    NotPermitted,
-    /// EWOULDBLOCK: the socket's send buffer is full; it says when that is over.
-    Full,
-}
-
-impl SendFault {
-    fn error(self) -> io::Error {
-        match self {
-            Self::NoBuffers => io::Error::other("no buffer space available (ENOBUFS)"),
-            Self::NotPermitted => io::ErrorKind::PermissionDenied.into(),
-            Self::Full => io::ErrorKind::WouldBlock.into(),
-        }
-    }
-}
-
-#[derive(Default)]
-pub(super) struct Inbox {
-    /// By their arrival, then by the order in which they were sent.
-    packets: BTreeMap<(Instant, u64), Packet>,
-    waker: Option<Waker>,
-    timer: Option<Pin<Box<Sleep>>>,
-    pub(super) fault: Option<SendFault>,
-    /// Its node was shut down, and must send nothing any more.
-    pub(super) closed: bool,
-    /// Its socket was dropped or unplugged, and receives nothing any more.
-    pub(super) gone: bool,
-    /// Sends that failed.
-    pub(super) failed: u64,
-    /// Those who wait until they may send again.
-    blocked: Vec<Waker>,
-    /// When its process does not run, counted from this instant.
-    pub(super) stalls: Option<(Stalls, Instant)>,
-    pub(super) paused_until: Option<Instant>,
-}
-
-impl Inbox {
-    pub(super) fn push(&mut self, at: Instant, number: u64, packet: Packet) {
-        if self.gone {
-            return;
-        }
-        self.packets.insert((at, number), packet);
-        if let Some(waker) = self.waker.take() {
-            waker.wake();
-        }
-    }
-
-    pub(super) fn abandon(&mut self) {
-        self.gone = true;
-        self.packets.clear();
-    }
-
-    /// When its process runs again, unless it does now.
-    fn stalled_until(&self) -> Option<Instant> {
-        if self.paused_until.is_some_and(|until| until > Instant::now()) {
-            return self.paused_until;
-        }
-        let (stalls, begin) = self.stalls?;
-        stalls.until(begin.elapsed()).map(|until| begin + until)
-    }
-
-    pub(super) fn set_fault(&mut self, fault: Option<SendFault>) {
-        self.fault = fault;
-        if fault.is_none() {
-            self.blocked.drain(..).for_each(Waker::wake);
-        }
-    }
-}
-
-pub(super) type SharedInbox = Arc<Mutex<Inbox>>;
 
 /// A socket of a simulated network.
 pub struct Socket {
-    pub(super) network: Network,
-    pub(super) address: SocketAddr,
-    pub(super) inbox: SharedInbox,
+    network: Network,
+    address: SocketAddr,
+    inbox: SharedInbox,
+}
+
+impl Network {
+    /// A socket at an address; a second one there takes the first one's place.
+    pub fn socket(&self, address: SocketAddr) -> Arc<Socket> {
+        Arc::new(Socket { network: self.clone(), address, inbox: self.bind(address) })
+    }
+
+    /// Opens spare sockets for the node that now has the socket at `owner`, for `bind_socket_with_spares`.
+    pub fn spares(
+        &self,
+        owner: SocketAddr,
+    ) -> impl Fn() -> io::Result<Arc<dyn AsyncUdpSocket>> + Send + Sync + use<> {
+        let (network, inbox) = (self.clone(), self.inbox(owner));
+        move || {
+            let address = network.add_spare(owner, &inbox).ok_or(io::ErrorKind::AddrInUse)?;
+            let spare = network.socket(address);
+            spare.inbox.lock().paused_until = inbox.lock().paused_until;
+            Ok(spare)
+        }
+    }
 }
 
 impl Drop for Socket {
@@ -156,7 +92,7 @@ impl AsyncUdpSocket for Socket {
                 return Err(fault.error());
             }
         }
-        self.network.send(self, transmit);
+        self.network.send(self.address, &self.inbox, transmit);
         Ok(())
     }
 

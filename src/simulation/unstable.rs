@@ -4,9 +4,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use super::Simulation;
 pub use super::bbr::{Bbr, PACKET as BBR_PACKET};
+pub use super::inbox::SendFault;
 pub use super::network::{Network, Traced};
 pub use super::pipe::{Counts, Jitter, Passage, Pipe, PipeId, Random, Running, Stalls, Trace};
-pub use super::socket::{SendFault, Socket};
+pub use super::socket::Socket;
 use crate::config::{Config, ConfigBuilder};
 use crate::identity::Identity;
 use crate::peer::Peer;
