@@ -11,10 +11,6 @@ use crate::identity::allow_list::AllowList;
 use crate::identity::{Identity, Naming, PeerIdentity};
 use crate::wire::address::Address;
 
-/// The warning for a settings file whose `allow` is null.
-pub(crate) const BLANK_ALLOW_LIST: &str = "`allow` is empty, so every peer with a trusted \
-    certificate is admitted: add entries, or remove the key";
-
 impl ConfigBuilder {
     /// Which names the nodes' certificates must contain. Default [`Naming::Host`]. Use the same value on all nodes.
     pub fn naming(mut self, naming: Naming) -> Self {

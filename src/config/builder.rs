@@ -3,12 +3,15 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::admission::BLANK_ALLOW_LIST;
 use super::memory::MemoryRange;
 use super::{Config, Congestion, KEEP_ALIVE, NOT_SET, OnExpiry, Runtime, Tcp};
 use crate::error::ConfigError;
 use crate::identity::wall_clock::WallClock;
 use crate::wire::address::Incarnation;
+
+/// The warning for a settings file whose `allow` is null.
+pub(crate) const BLANK_ALLOW_LIST: &str = "`allow` is empty, so every peer with a trusted \
+    certificate is admitted: add entries, or remove the key";
 
 /// Makes a [`Config`]. Every setting has a default that suits a local network.
 ///

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use crate::config::admission::BLANK_ALLOW_LIST;
+use crate::config::builder::BLANK_ALLOW_LIST;
 use crate::config::{Config, ConfigBuilder, Congestion, OnExpiry, Runtime, Tcp, values};
 use crate::identity::files::IdentityFiles;
 use crate::identity::{ClusterSecret, IdentityError, Naming};
