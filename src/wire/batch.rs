@@ -4,11 +4,10 @@ use bytes::{Buf, BufMut, BytesMut};
 
 use crate::wire::bidi::{Kind, Tier, announced};
 use crate::wire::frame::PREFIX;
+pub(crate) use crate::wire::message::MAX_MESSAGE;
 
 /// The most calls in a batch.
 pub(crate) const MAX_CALLS: usize = 32;
-/// The greatest length of a request or response in a batch, without its prefix.
-pub(crate) const MAX_MESSAGE: usize = 4096;
 /// The greatest length of all requests of a batch, with their prefixes.
 pub(crate) const MAX_REQUESTS: usize = 32 * 1024;
 

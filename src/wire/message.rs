@@ -3,8 +3,10 @@
 use bytes::{Bytes, BytesMut};
 
 use crate::wire::FrameError;
-use crate::wire::batch::MAX_MESSAGE;
 use crate::wire::frame::{PREFIX, check_len};
+
+/// The greatest length of a request or response in a batch, without its prefix.
+pub(crate) const MAX_MESSAGE: usize = 4096;
 
 #[derive(Clone, Default)]
 pub(crate) struct Message {
