@@ -1,6 +1,6 @@
 //! A test of the architecture itself: which file may name what.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
@@ -15,15 +15,14 @@ fn sources(dir: &Path, files: &mut Vec<PathBuf>) {
     }
 }
 
-/// Name and code of the library's files, without comments, tests and the CLI, which only uses the library.
-static CODE: LazyLock<Vec<(String, String)>> = LazyLock::new(|| {
+/// Name and code of the files of the library and the CLI, without comments and tests.
+static ALL_CODE: LazyLock<Vec<(String, String)>> = LazyLock::new(|| {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
     sources(&root, &mut files);
     files.sort();
     files
         .iter()
-        .filter(|path| !path.starts_with(root.join("bin")))
         .filter(|path| !path.ends_with("tests.rs"))
         .filter(|path| !path.components().any(|part| part.as_os_str() == "tests"))
         .map(|path| {
@@ -36,6 +35,11 @@ static CODE: LazyLock<Vec<(String, String)>> = LazyLock::new(|| {
             (name, lines.collect::<Vec<_>>().join("\n"))
         })
         .collect()
+});
+
+/// The same without the CLI, which only uses the library.
+static CODE: LazyLock<Vec<(String, String)>> = LazyLock::new(|| {
+    ALL_CODE.iter().filter(|(file, _)| !file.starts_with("bin/")).cloned().collect()
 });
 
 /// The files whose code contains `needle`.
@@ -277,7 +281,7 @@ fn only_admission_makes_a_call_wait() {
 }
 
 fn module_path(file: &str) -> Vec<&str> {
-    file.trim_end_matches(".rs").split('/').filter(|part| *part != "mod").collect()
+    file.trim_end_matches(".rs").split('/').filter(|part| !["mod", "main"].contains(part)).collect()
 }
 
 /// The paths in a file's imports, with each list in braces spread out, as from the crate's root.
@@ -333,21 +337,163 @@ fn no_module_imports_a_higher_layer() {
     }
 }
 
-/// A module's children are parts of it, so only modules side by side can form a circle.
-#[test]
-fn request_layer_has_no_import_circle() {
-    let folders = ["connection", "messaging", "peer"];
-    let mut edges = Vec::new();
-    for (file, code) in CODE.iter() {
-        let own: Vec<_> = module_path(file);
-        for path in imports(file, code).into_iter().filter(|_| folders.contains(&own[0])) {
-            let parting = own.iter().zip(&path).position(|(a, b)| a != b);
-            edges.extend(parting.map(|n| (own[..=n].join("/"), path[..=n].join("/"))));
+/// A path in the code, or that of a module from `src/`.
+type Segments = Vec<&'static str>;
+
+/// The words of some code, each `::`, and each other sign.
+fn tokens(code: &str) -> Vec<&str> {
+    let mut tokens = Vec::new();
+    let mut rest = code.trim_start();
+    while let Some(first) = rest.chars().next() {
+        let word = rest.find(|c: char| c != '_' && !c.is_alphanumeric()).unwrap_or(rest.len());
+        let len = if rest.starts_with("::") { 2 } else { word.max(first.len_utf8()) };
+        tokens.push(&rest[..len]);
+        rest = rest[len..].trim_start();
+    }
+    tokens
+}
+
+/// Takes one path from `tokens`, and spreads out its braces. Each result has the name that `use` would give it.
+fn take_paths(tokens: &mut &[&'static str], mut path: Segments) -> Vec<(&'static str, Segments)> {
+    let mut found = Vec::new();
+    match **tokens {
+        ["{", ..] => {
+            while let ["{" | ",", next, ..] = **tokens {
+                *tokens = &tokens[1..];
+                if next != "}" {
+                    found.extend(take_paths(tokens, path.clone()));
+                }
+            }
+            *tokens = &tokens[1..];
+        }
+        [segment, "::", ..] => {
+            *tokens = &tokens[2..];
+            path.push(segment);
+            found = take_paths(tokens, path);
+        }
+        [last, "as", name, ..] => {
+            *tokens = &tokens[3..];
+            path.push(last);
+            found.push((name, path));
+        }
+        [last, ..] => {
+            *tokens = &tokens[1..];
+            if last != "self" {
+                path.push(last);
+            }
+            found.push((path[path.len() - 1], path));
+        }
+        [] => {}
+    }
+    found
+}
+
+struct Module {
+    file: &'static str,
+    /// All paths in its code, whether imported or inline.
+    paths: Vec<Segments>,
+    imports: BTreeMap<&'static str, Segments>,
+}
+
+impl Module {
+    fn new(file: &'static str, code: &'static str) -> Self {
+        let mut module = Self { file, paths: Vec::new(), imports: BTreeMap::new() };
+        let tokens = tokens(code);
+        let mut rest = &tokens[..];
+        while let [first, second, ..] = *rest {
+            if first == "use" {
+                rest = &rest[1..];
+                for (name, path) in take_paths(&mut rest, Vec::new()) {
+                    module.paths.push(path.clone());
+                    module.imports.insert(name, path);
+                }
+            } else if second == "::" && first.starts_with(char::is_alphabetic) {
+                let inline = take_paths(&mut rest, Vec::new());
+                module.paths.extend(inline.into_iter().map(|(_, path)| path));
+            } else {
+                rest = &rest[1..];
+            }
+        }
+        module
+    }
+}
+
+static MODULES: LazyLock<BTreeMap<Segments, Module>> = LazyLock::new(|| {
+    ALL_CODE.iter().map(|(file, code)| (module_path(file), Module::new(file, code))).collect()
+});
+
+/// Follows `path` from the module `at` to the first module that does not contain `own`, also through the imports of those that do.
+fn first_outside(own: &Segments, mut at: Segments, path: &Segments) -> Option<Segments> {
+    for &segment in path {
+        match segment {
+            "crate" => at.truncate(if own[0] == "bin" { 2 } else { 0 }),
+            "super" => _ = at.pop(),
+            "self" => {}
+            name => {
+                let child = [&at[..], &[name]].concat();
+                if own.starts_with(&child) {
+                    at = child;
+                } else if MODULES.contains_key(&child) {
+                    return Some(child);
+                } else {
+                    let import = MODULES.get(&at)?.imports.get(name)?;
+                    // It names another crate if it begins with its own name.
+                    return if import[0] == name { None } else { first_outside(own, at, import) };
+                }
+            }
         }
     }
-    // Imports of a module that imports nothing are in no circle.
-    while let Some(n) = edges.iter().position(|(_, to)| edges.iter().all(|(from, _)| from != to)) {
-        edges.swap_remove(n);
+    None
+}
+
+/// For each module, the modules beside it that it or its children use, each with a file that does.
+fn dependencies() -> BTreeMap<Segments, BTreeMap<Segments, &'static str>> {
+    let mut all = BTreeMap::<_, BTreeMap<_, _>>::new();
+    for (own, module) in MODULES.iter() {
+        for path in &module.paths {
+            if let Some(other) = first_outside(own, own.clone(), path)
+                && let Some(user) = own.get(..other.len())
+            {
+                all.entry(user.to_vec()).or_default().entry(other).or_insert(module.file);
+            }
+        }
     }
-    assert_eq!(edges, []);
+    all
+}
+
+/// A module's children are parts of it, so only modules side by side can form a circle.
+#[test]
+fn no_folder_has_an_import_circle() {
+    let known: [&[&str]; _] = [
+        // An exposed actor owns its mailbox, and the token of each message in there keeps that actor.
+        &["adapters/atomr/actors/exposure.rs", "adapters/atomr/actors/mailbox.rs"],
+        // `PeerCore` has a field from each of the others, and they work on it.
+        &["peer/context.rs", "peer/deadlock.rs", "peer/resumption.rs", "peer/shared.rs"],
+    ];
+    let dependencies = dependencies();
+    let reached_from = |start: &Segments| {
+        let (mut reached, mut next) = (BTreeSet::new(), vec![start.clone()]);
+        while let Some(module) = next.pop() {
+            let used = dependencies.get(&module).into_iter().flat_map(BTreeMap::keys);
+            next.extend(used.filter(|other| reached.insert(*other)).cloned());
+        }
+        reached
+    };
+    let mut circles = BTreeSet::new();
+    let mut ties = String::new();
+    for (module, used) in &dependencies {
+        let mut circle = reached_from(module);
+        circle.retain(|other| reached_from(other).contains(module));
+        let files = Vec::from_iter(circle.iter().map(|module| MODULES[*module].file));
+        if !known.contains(&&*files) {
+            for (other, file) in used.iter().filter(|(other, _)| circle.contains(other)) {
+                ties += &format!("\n{file} uses {}", MODULES[other].file);
+            }
+        }
+        circles.insert(files);
+    }
+    assert!(ties.is_empty(), "these imports form a circle:{ties}");
+    for files in known {
+        assert!(circles.contains(files), "{files:?} are no circle any more");
+    }
 }
