@@ -39,6 +39,9 @@ const BACKLOG: usize = 256;
 #[derive(Clone, Default)]
 pub struct InProcessNetwork(Arc<Shared>);
 
+// Its state is valid wherever a panic can occur, and programs may rely on this trait of `InProcessNetwork`.
+impl std::panic::RefUnwindSafe for Shared {}
+
 #[derive(Default)]
 struct Shared {
     network: Mutex<Network>,

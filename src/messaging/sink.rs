@@ -101,6 +101,9 @@ pub struct RecordingSink {
     records: Mutex<Vec<(Address, RemoteTell)>>,
 }
 
+// A panic leaves the records valid, and programs may rely on this trait.
+impl std::panic::RefUnwindSafe for RecordingSink {}
+
 impl RecordingSink {
     /// An empty sink, ready to be shared.
     pub fn new() -> Arc<Self> {

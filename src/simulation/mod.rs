@@ -101,6 +101,9 @@ const NAMED_HOSTS: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
 #[doc(alias("simulator", "SimulatedNetwork", "deterministic"))]
 pub struct Simulation(Arc<Shared>);
 
+// Its state is valid wherever a panic can occur, and programs may rely on this trait of `Simulation`.
+impl std::panic::RefUnwindSafe for Shared {}
+
 struct Shared {
     seed: u64,
     network: Network,

@@ -20,7 +20,6 @@ enum Limits {
     /// Nothing, and neither does a shutdown or a quarantine.
     Accepted,
     /// Nothing.
-    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
     Ignored,
     /// A budget that is used up.
     Budgets,
