@@ -34,7 +34,6 @@
 // * `channel` and `server` are the two ends, and `endpoint` finds the server behind a URL.
 // * `parts` turns a body into the parts that are sent, and `response` turns those that a client receives into a body.
 // * `calling` and `rest` receive such a stream.
-// * `turn` keeps a busy stream from holding its thread.
 
 mod calling;
 mod channel;
@@ -45,7 +44,6 @@ mod response;
 mod rest;
 mod server;
 mod timeout;
-mod turn;
 
 use std::sync::Arc;
 use std::time::Duration;

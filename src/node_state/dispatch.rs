@@ -18,7 +18,8 @@ use tokio::time::timeout;
 use super::NodeState;
 use crate::util::lists::push_pruning;
 use crate::util::sync::Mutex;
-use crate::util::tasks::{BoxFuture, after_ready_tasks};
+use crate::util::tasks::BoxFuture;
+use crate::util::yielding::after_ready_tasks;
 use crate::wire::batch::MAX_CALLS;
 
 /// How long the transport waits for the application's ready tasks, such as the rest of a round. One of them may block.

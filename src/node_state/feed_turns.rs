@@ -9,13 +9,13 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::yield_now;
 
-use crate::util::tasks::after_ready_tasks;
+use crate::util::yielding::after_ready_tasks;
 
 /// So many small batches run in one round, and can share packets.
 const PERMITS_PER_WORKER: usize = 16;
 /// A batch takes one permit for each such length.
 pub(crate) const SMALL_BATCH_BYTES: usize = 1024;
-/// A longer batch takes no more permits, because it ends after a [`TURN`](crate::util::tasks::TURN).
+/// A longer batch takes no more permits, because it ends after a [`TURN`](crate::util::yielding::TURN).
 const MAX_PERMITS_PER_BATCH: usize = 4;
 
 #[derive(Clone, Copy, PartialEq)]

@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use self::ser::Style;
 use crate::payload::shared_bytes::lend;
-use crate::util::tasks::before_serde;
 use crate::util::text::escape_truncated;
+use crate::util::yielding::before_serde;
 use crate::wire::FrameError;
 use crate::wire::message::{Appended, SharedPart};
 use crate::wire::typed::{MAGIC, MAX_ENCODED, MAX_PLAIN, PACKED_MAGIC, fit, inflate};

@@ -11,17 +11,13 @@ use super::{Peer, PeerCore};
 use crate::backend::{BackendLink, LaneWriter};
 use crate::error::AssociationError;
 use crate::util::standby::time::timeout;
-use crate::util::tasks::after_ready_tasks;
+use crate::util::yielding::Starts;
 use crate::wire::control::{Instance, Resume, stream_header};
 use crate::wire::frame::{next_frame, topic_message};
 use crate::wire::lane::Lane;
 
 /// How long a writer waits for more tells if its lane holds many small segments, so that the next one is larger.
 const COALESCE: Duration = Duration::from_millis(1);
-
-/// How many calls and byte streams are started before other tasks get their turn. The runtime has no priorities, so gossip's
-/// tasks wait behind every call that was started. The other calls wait in the connection, where they delay nothing.
-const STARTED_TOGETHER: u64 = 16;
 
 pub(crate) struct NegotiatedLink<L> {
     pub(crate) peer: Arc<PeerCore>,
@@ -43,22 +39,6 @@ pub(crate) struct NegotiatedLink<L> {
     pub(crate) users: watch::Sender<()>,
     /// Batches take turns to start their calls.
     pub(crate) starts: Mutex<Starts>,
-}
-
-/// Counts the calls and byte streams that were started.
-#[derive(Default)]
-pub(crate) struct Starts(pub(crate) u64);
-
-impl Starts {
-    /// Counts one, and returns whether other tasks had their turn after it.
-    pub(crate) async fn count(&mut self) -> bool {
-        self.0 += 1;
-        let is_due = self.0.is_multiple_of(STARTED_TOGETHER);
-        if is_due {
-            after_ready_tasks().await;
-        }
-        is_due
-    }
 }
 
 impl<L: BackendLink> NegotiatedLink<L> {

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use crate::util::lists::push_pruning;
 use crate::util::sync::Mutex;
-use crate::util::tasks::after_ready_tasks;
+use crate::util::yielding::after_ready_tasks;
 
 /// How long an owner may take to poll a call that was sent, and is woken.
 const POLL_GRACE: Duration = Duration::from_millis(2);

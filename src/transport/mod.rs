@@ -40,7 +40,7 @@ use crate::peer::Peer;
 use crate::peer::inbound::activity::MadeIn;
 use crate::telemetry::stats::PeerStats;
 use crate::transport::runtime::OwnRuntime;
-use crate::util::tasks::consume_budget;
+use crate::util::yielding::consume_budget;
 use crate::wire::address::{Address, Incarnation};
 use crate::wire::frame::Tell;
 pub use client::Credentials;

@@ -20,7 +20,7 @@ use crate::payload::cbor;
 use crate::peer::Peer;
 use crate::peer::pipeline::table::{Entry, RequestKind};
 use crate::transport::{ClusterTransport, WeakTransport};
-use crate::util::tasks::{poll_budget, use_budget};
+use crate::util::yielding::{poll_budget, use_budget};
 use crate::wire::address::Address;
 use crate::wire::call::response;
 use crate::wire::message::Appended;

@@ -9,7 +9,7 @@ use super::frames::encode_value;
 use super::watch::Watch;
 use crate::error::CallError;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
-use crate::util::tasks::SerdeTurn;
+use crate::util::yielding::SerdeTurn;
 use crate::wire::items::Kind;
 
 pub(super) struct Outflow {

@@ -21,7 +21,7 @@ use crate::messaging::rpc::typed_stream::frames::FrameReader;
 use crate::node_state::NodeState;
 use crate::payload::cbor;
 use crate::peer::pipeline::stats::Measured;
-use crate::util::tasks::SerdeTurn;
+use crate::util::yielding::SerdeTurn;
 use crate::wire::address::Address;
 use crate::wire::items::{Frame, Kind};
 

@@ -1,6 +1,6 @@
 //! Helpers that know nothing of the transport.
 //!
-//! * `tasks` has threads, panics, deadlines and cooperative yielding.
+//! * `tasks` has threads, panics and deadlines, and `yielding` keeps busy tasks from holding their thread.
 //! * `standby` runs vital tasks on a thread while their runtime is late.
 //! * `sync` has locks without poisoning, and `byte_semaphore` limits bytes in flight.
 //! * `lists` prunes lists of weak references.
@@ -20,3 +20,4 @@ pub(crate) mod standby;
 pub(crate) mod sync;
 pub(crate) mod tasks;
 pub(crate) mod text;
+pub(crate) mod yielding;

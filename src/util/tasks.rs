@@ -1,18 +1,17 @@
 //! Starts threads and runs tasks so that a refused thread or a panic becomes an error. Also computes
 //! deadlines, and notices when the process stood still.
 
-use std::cell::Cell;
 use std::future::poll_fn;
 use std::mem::DropGuard;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
-use std::task::{Context, Poll, Waker};
+use std::task::Poll;
 use std::time::Duration;
 use std::{io, thread};
 
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::task::{coop, yield_now};
+use tokio::task::coop;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::util::sync::Mutex;
@@ -58,136 +57,6 @@ pub(crate) fn run_unlocked(runtime: &Handle, work: impl FnOnce() + Send + 'stati
     // A runtime that has shut down drops a new task in place.
     let unstarted = DropGuard::new(work, |work| drop(start_thread("cluster-quic-release", work)));
     runtime.spawn(async move { DropGuard::dismiss(unstarted)() });
-}
-
-/// Lets the tasks run that are ready now. tokio's `yield_now` may go on before them, in a runtime with several threads.
-pub(crate) async fn after_ready_tasks() {
-    let mut waited = false;
-    poll_fn(|cx| {
-        if std::mem::replace(&mut waited, true) {
-            return Poll::Ready(());
-        }
-        // tokio puts a task that wakes itself at the end of its queue.
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
-}
-
-/// How long a loop over messages may keep its thread. tokio interrupts no task, and gossip may wait for two turns on each node.
-pub(crate) const TURN: Duration = Duration::from_micros(250);
-
-/// Uses up `units` of the running task's tokio budget, of about 128, so that it yields sooner. Never waits.
-#[inline]
-pub(crate) fn use_budget(units: usize) {
-    let mut context = Context::from_waker(Waker::noop());
-    for _ in 0..units {
-        let Poll::Ready(unit) = coop::poll_proceed(&mut context) else { return };
-        unit.made_progress();
-    }
-}
-
-/// How many futures in a row may wait for the next turn in tokio's way, before their task is made to yield.
-const MAX_DEFERRED_FUTURES: u32 = 64;
-
-/// The units of budget by which the turn after that is shortened. tokio polls the sockets only after 61 such turns.
-const CROWDED_TURN_UNITS: usize = 96;
-
-thread_local! {
-    /// How many futures in a row have found no budget.
-    static DEFERRED_FUTURES: Cell<u32> = const { Cell::new(0) };
-}
-
-/// Ready if the running task has budget.
-///
-/// tokio defers the wake-up of a future that finds none. `join_all` and `FuturesUnordered` do not notice that, and poll all their
-/// other futures in each turn, which takes quadratic time. They do yield when futures wake themselves.
-#[inline]
-pub(crate) fn poll_budget(cx: &mut Context<'_>) -> Poll<()> {
-    let deferred = DEFERRED_FUTURES.replace(0);
-    let is_crowded = deferred >= MAX_DEFERRED_FUTURES;
-    if coop::has_budget_remaining() {
-        if is_crowded {
-            use_budget(CROWDED_TURN_UNITS);
-        }
-        return Poll::Ready(());
-    }
-    DEFERRED_FUTURES.set(deferred.saturating_add(1));
-    if is_crowded {
-        cx.waker().wake_by_ref();
-        return Poll::Pending;
-    }
-    pin!(yield_now()).poll(cx)
-}
-
-/// Like tokio's function of this name, for an operation of which one task may join thousands.
-pub(crate) async fn consume_budget() {
-    poll_fn(poll_budget).await;
-    use_budget(1);
-}
-
-/// Waits until the running task has budget. Returns how many units the caller may then use up for encoding.
-///
-/// That is few if other futures of the task want it too, or each round would complete one and poll many others.
-#[inline]
-pub(crate) fn wait_for_budget() -> impl Future<Output = usize> {
-    let mut rounds = 0_u8;
-    // The body of an `async fn` would not inline into the caller's crate.
-    poll_fn(move |cx| {
-        if poll_budget(cx).is_pending() {
-            rounds = rounds.saturating_add(1);
-            return Poll::Pending;
-        }
-        Poll::Ready(if rounds > 1 { 4 } else { usize::MAX })
-    })
-}
-
-/// serde takes about a [`TURN`] for so many bytes.
-const SERDE_TURN: usize = 16 * 1024;
-/// So many of them use up one unit of the budget.
-pub(crate) const SERDE_UNIT: usize = SERDE_TURN / 128;
-
-/// The bytes that one stream has encoded or decoded in its turn. If it used the task's budget instead, other streams that the
-/// task polls would starve.
-#[derive(Default)]
-pub(crate) struct SerdeTurn(usize);
-
-impl SerdeTurn {
-    #[inline]
-    pub(crate) fn is_over(&self) -> bool {
-        self.0 >= SERDE_TURN
-    }
-
-    #[inline]
-    pub(crate) fn add(&mut self, bytes: usize) {
-        self.0 += bytes;
-    }
-
-    /// Yields once if the turn is over.
-    #[inline]
-    pub(crate) fn poll_proceed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.0 < SERDE_TURN {
-            return Poll::Ready(());
-        }
-        self.0 = 0;
-        pin!(yield_now()).poll(cx)
-    }
-}
-
-/// From so many bytes on, serde may take a millisecond.
-pub(crate) const LONG_WORK: usize = 256 * 1024;
-
-/// The caller is about to encode or decode so many `bytes`. If that takes long, lets another worker take over.
-///
-/// tokio keeps the task that was woken last in a slot from which no other worker steals, and that is often a connection's task.
-/// And idle workers do not watch the sockets until one of them is woken. The second new task moves both out of the way.
-#[inline]
-pub(crate) fn before_serde(bytes: usize) {
-    if bytes >= LONG_WORK
-        && let Ok(runtime) = Handle::try_current()
-    {
-        (0..2).for_each(|_| drop(runtime.spawn(async {})));
-    }
 }
 
 pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -268,6 +137,8 @@ pub(crate) async fn standstill<T: PartialEq>(period: Duration, progress: impl Fn
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::cell::Cell;
+
     use super::*;
     use crate::{BindError, ClusterTransport, Config, DevCa, Runtime};
 

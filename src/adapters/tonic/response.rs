@@ -18,7 +18,6 @@ use tonic::{Code, Status};
 use super::codes::CodeCounter;
 use super::parts::Parts;
 use super::rest::Rest;
-use super::turn::Turn;
 use super::{code_in, decode_headers, decode_item, status_for};
 use crate::admission::DEFAULT_TIMEOUT;
 use crate::error::CallError;
@@ -32,6 +31,7 @@ use crate::transport::ClusterTransport;
 use crate::typed::frames::encode_value;
 use crate::typed::open_stream::OpenStream;
 use crate::util::tasks::until;
+use crate::util::yielding::Turn;
 use crate::wire::items::{Abort, Frame, Kind};
 
 /// The response to an RPC that went as a call.

@@ -19,7 +19,6 @@ use tower_service::Service;
 use super::calling::First;
 use super::codes::CodeCounter;
 use super::parts::Parts;
-use super::turn::Turn;
 use super::{
     UNLIMITED, authority_of, code_in, decode_headers, decode_item, decode_part, encode_headers,
     status_for,
@@ -44,6 +43,7 @@ use crate::transport::ClusterTransport;
 use crate::typed::frames::encode_value;
 use crate::util::sync::Mutex;
 use crate::util::tasks::{BoxFuture, catch_panic, until};
+use crate::util::yielding::Turn;
 use crate::wire::bidi::Tier;
 use crate::wire::call;
 use crate::wire::items::{Frame, Kind};

@@ -40,7 +40,7 @@ use crate::peer::pipeline::stats::Measured;
 use crate::peer::pipeline::table::RequestKind;
 use crate::peer::pipeline::{Outgoing, nesting};
 use crate::peer::status::Choice;
-use crate::util::tasks;
+use crate::util::yielding;
 use crate::wire::bidi::Tier;
 use crate::wire::message::{Appended, Message};
 use crate::wire::typed::is_error;
@@ -278,8 +278,8 @@ impl<A> Future for Call<A> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         // A loop of calls that fail at once must let other tasks run.
-        ready!(tasks::poll_budget(cx));
-        tasks::use_budget(1);
+        ready!(yielding::poll_budget(cx));
+        yielding::use_budget(1);
         let this = &mut *self;
         let running = match &mut this.running {
             Some(running) => running,

@@ -10,7 +10,7 @@ use crate::peer::deadlock::{self, Goal};
 use crate::peer::inbound::activity::TellId;
 use crate::peer::outbound::{LostTell, Receipt, TellLane};
 use crate::peer::{Peer, PeerCore};
-use crate::util::tasks::consume_budget;
+use crate::util::yielding::consume_budget;
 use crate::wire::frame::RemoteTellRef;
 
 /// Why a tell was not confirmed.

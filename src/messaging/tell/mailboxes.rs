@@ -11,7 +11,7 @@ use crate::peer::outbound::outboxes::{Position, State, Trace};
 use crate::peer::outbound::{Refused, Ticket};
 use crate::peer::shared::refusal;
 use crate::peer::windows::Ticketed;
-use crate::util::tasks::{use_budget, wait_for_budget};
+use crate::util::yielding::{use_budget, wait_for_budget};
 use crate::wire::frame::{RemoteTellRef, TellDecoder, next_frame};
 use crate::wire::lane::TargetHash;
 

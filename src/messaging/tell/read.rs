@@ -17,7 +17,7 @@ use crate::node_state::NodeState;
 use crate::peer::PeerCore;
 use crate::peer::inbound::stream::Intake;
 use crate::peer::negotiated_link::NegotiatedLink;
-use crate::util::tasks::TURN;
+use crate::util::yielding::TURN;
 use crate::wire::lane::Lane;
 
 /// How long received tells wait for the user to set a handler before the node logs a warning.

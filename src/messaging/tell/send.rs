@@ -9,7 +9,7 @@ use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::outbound::{Attached, Claim, Pushed, Refused, Routed, Wake};
 use crate::peer::shared::refusal;
 use crate::peer::{Peer, PeerCore};
-use crate::util::tasks::{use_budget, wait_for_budget};
+use crate::util::yielding::{use_budget, wait_for_budget};
 use crate::wire::frame::{RemoteTellRef, Tell};
 use crate::wire::lane::Lane;
 

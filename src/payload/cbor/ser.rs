@@ -10,8 +10,8 @@ use serde::ser::{self, Serialize, SerializeSeq};
 use super::packed::{MIN_PACKED, fill, is_byte};
 use super::{Error, NULL, SOME, UNDEFINED};
 use crate::payload::shared_bytes::share;
-use crate::util::tasks::{LONG_WORK, before_serde};
 use crate::util::text::format_truncated;
+use crate::util::yielding::{LONG_WORK, before_serde};
 use crate::wire::frame::CHUNK;
 use crate::wire::typed::{MAX_ENCODED, PACKED_ARRAY};
 

@@ -23,7 +23,8 @@ use crate::typed::{
     Duplex, Feed, ItemReceiver, ItemSender, Method, MethodError, Repeat, Subscription, Upload,
     Uploading,
 };
-use crate::util::tasks::{BoxFuture, after, poll_budget, use_budget};
+use crate::util::tasks::{BoxFuture, after};
+use crate::util::yielding::{poll_budget, use_budget};
 use crate::wire::FrameError;
 use crate::wire::address::Address;
 use crate::wire::bidi::Tier;

@@ -21,7 +21,8 @@ use crate::error::CallError;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::node_state::{Load, NodeState, OpenSubscription, SMALL_BATCH_BYTES};
 use crate::peer::pipeline::intercept::Failure;
-use crate::util::tasks::{BoxFuture, TURN, after_ready_tasks};
+use crate::util::tasks::BoxFuture;
+use crate::util::yielding::{TURN, after_ready_tasks};
 use crate::wire::frame::PIECE;
 use crate::wire::items::{Frame, HEADER, Kind};
 

@@ -7,7 +7,7 @@ use serde_bytes::ByteBuf;
 
 use super::encoded;
 use crate::payload::cbor::decode;
-use crate::util::tasks::LONG_WORK;
+use crate::util::yielding::LONG_WORK;
 
 /// Whether another worker runs a task that was spawned just before `work`, while the first worker stays busy.
 fn is_taken_over(work: impl FnOnce() + Send + 'static) -> bool {

@@ -32,7 +32,8 @@ use crate::peer::deadlock::GRACE;
 use crate::peer::outbound::Refused;
 use crate::peer::shared::refusal;
 use crate::typed::topic::unconfirmed;
-use crate::util::tasks::{after, consume_budget};
+use crate::util::tasks::after;
+use crate::util::yielding::consume_budget;
 use crate::wire::frame::{FrameError, RemoteTellRef};
 
 /// All entities of one kind, whose messages are of the type `M`; made by [`Cluster::entities`](crate::atomr::Cluster::entities).

@@ -18,7 +18,8 @@ use crate::node_state::NodeState;
 use crate::peer::PeerCore;
 use crate::peer::batches::Batch;
 use crate::util::sync::Mutex;
-use crate::util::tasks::{after_ready_tasks, run_unlocked, until};
+use crate::util::tasks::{run_unlocked, until};
+use crate::util::yielding::after_ready_tasks;
 use crate::wire::batch::{BatchId, HEAD, Index, OPENING, put_opening, read_response_head};
 use crate::wire::bidi::Kind;
 

@@ -19,7 +19,8 @@ use crate::messaging::rpc::call::server::{Callee, Server, Source, reject};
 use crate::messaging::rpc::messages::{expect_end, keeping, read_exact, receive, write_all};
 use crate::node_state::decisions::{log_decision, logs_decisions};
 use crate::node_state::memory::Charge;
-use crate::util::tasks::{after_ready_tasks, until};
+use crate::util::tasks::until;
+use crate::util::yielding::after_ready_tasks;
 use crate::wire::address::Address;
 use crate::wire::batch::{
     BatchId, HEAD, Index, MAX_CALLS, MAX_MESSAGE, Malformed, Requests, put_opening,
