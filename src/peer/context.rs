@@ -1,19 +1,10 @@
 //! Decides when a peer gets this node's context. It may hold a token, so only a request makes it travel.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
-use super::PeerCore;
+use super::shared::{PeerCore, SentContext};
 use crate::payload::context::NodeContext;
-
-/// Versions of this node's context, on the present connection.
-#[derive(Default)]
-pub(super) struct SentContext {
-    /// The latest that a request needs.
-    required: AtomicU64,
-    /// The latest that the peer has confirmed.
-    confirmed: AtomicU64,
-}
 
 impl PeerCore {
     /// The context of the process that sends this peer's requests now.

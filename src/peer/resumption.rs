@@ -1,8 +1,8 @@
 //! [`Resumption`]: the little that a node needs of a forgotten peer to continue its session.
 
-use super::PeerCore;
 use super::inbound::Positions;
 use super::outbound::Numbering;
+use super::shared::{DriverHistory, PeerCore};
 
 /// With this the peer cannot tell that it was forgotten. It resends its unacknowledged tells instead of reporting them lost, and
 /// both nodes drop duplicates as before.
@@ -12,15 +12,6 @@ pub(crate) struct Resumption {
     /// Only the lanes that were used, each with its index.
     sent: Box<[(usize, Numbering)]>,
     driver: DriverHistory,
-}
-
-/// What a peer's next driver takes over.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct DriverHistory {
-    /// The number of this node's last dial in the session.
-    pub(crate) dials: u64,
-    /// Whether `PeerUnreachable` was emitted, and no `PeerReachable` since.
-    pub(crate) is_reported_unreachable: bool,
 }
 
 impl PeerCore {

@@ -10,13 +10,11 @@ use tokio::time::Instant;
 use tracing::field::{DisplayValue, display};
 
 use super::batches::Batches;
-use super::context::SentContext;
 use super::deadlock::Detector;
 use super::inbound::{Fault, Inbound};
 use super::outbound::outboxes::Outboxes;
 use super::outbound::{Budget, GossipQueue, Loss, PeerBudget, Refused, TellLane, TellLanes};
 use super::pipeline::Pipeline;
-use super::resumption::DriverHistory;
 use super::status::Status;
 use super::watchdog::Watchdog;
 use crate::admission::incoming::Caller;
@@ -98,6 +96,24 @@ pub(crate) struct PeerCore {
     /// The same for lines that tells cause, again and again if a handler always fails. They must not push out those that
     /// say whether the peer is there.
     pub(crate) log_of_tells: Mutex<LogLimit>,
+}
+
+/// Versions of this node's context, on the present connection.
+#[derive(Default)]
+pub(super) struct SentContext {
+    /// The latest that a request needs.
+    pub(super) required: AtomicU64,
+    /// The latest that the peer has confirmed.
+    pub(super) confirmed: AtomicU64,
+}
+
+/// What a peer's next driver takes over.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct DriverHistory {
+    /// The number of this node's last dial in the session.
+    pub(crate) dials: u64,
+    /// Whether `PeerUnreachable` was emitted, and no `PeerReachable` since.
+    pub(crate) is_reported_unreachable: bool,
 }
 
 impl PeerCore {

@@ -467,8 +467,8 @@ fn no_folder_has_an_import_circle() {
     let known: [&[&str]; _] = [
         // An exposed actor owns its mailbox, and the token of each message in there keeps that actor.
         &["adapters/atomr/actors/exposure.rs", "adapters/atomr/actors/mailbox.rs"],
-        // `PeerCore` has a field from each of the others, and they work on it.
-        &["peer/context.rs", "peer/deadlock.rs", "peer/resumption.rs", "peer/shared.rs"],
+        // A peer knows its node's detector, and each wait in the detector keeps its peer.
+        &["peer/deadlock.rs", "peer/shared.rs"],
     ];
     let dependencies = dependencies();
     let reached_from = |start: &Segments| {

@@ -15,7 +15,7 @@ use crate::connection::registry::quarantine_list::QuarantineList;
 use crate::error::AssociationError;
 use crate::peer::PeerCore;
 use crate::peer::outbound::TellLane;
-use crate::peer::resumption::DriverHistory;
+use crate::peer::shared::DriverHistory;
 use crate::peer::status::Eviction;
 use crate::telemetry::event::{Event, LostReason};
 use crate::telemetry::stats::{Lost, PeerState};
