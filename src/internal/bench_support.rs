@@ -39,7 +39,7 @@ pub fn without_credit(config: ConfigBuilder) -> ConfigBuilder {
 
 /// How many batches of calls were sent to `peer`.
 pub fn batches_sent(peer: &Peer) -> u64 {
-    peer.0.batches.count()
+    peer.core.batches.count()
 }
 
 /// The lane that a target path takes while that lane is idle.
@@ -49,7 +49,7 @@ pub fn lane_of(target_path: &str, lanes: u8) -> u8 {
 
 /// The lane that a tell to this target would take now.
 pub fn present_lane(peer: &Peer, target_path: &str) -> u8 {
-    peer.0
+    peer.core
         .lanes
         .route(&RemoteTellRef { target_path, manifest: "", payload: &[], sender_path: None })
         .lane

@@ -73,14 +73,14 @@ pub(crate) use shared::{Origin, PeerCore};
 /// ```
 #[derive(Clone)]
 #[doc(alias("connection", "remote"))]
-pub struct Peer(
-    pub(crate) Arc<PeerCore>,
-    pub(crate) MadeIn,
+pub struct Peer {
+    pub(crate) core: Arc<PeerCore>,
+    pub(crate) made_in: MadeIn,
     /// For a handler: the identity behind the connection that brought its message.
-    pub(crate) Option<Arc<PeerIdentity>>,
+    pub(crate) identity: Option<Arc<PeerIdentity>>,
     /// The context of the request whose handler got this handle.
-    CallContext,
-);
+    context: CallContext,
+}
 
 /// Lets you pass `&peer` where an address is expected, as in `METHOD.call(&node, &peer, &request)`.
 impl std::ops::Deref for Peer {
@@ -124,22 +124,26 @@ impl Peer {
     }
 
     #[inline]
-    pub(crate) fn made_in(core: Arc<PeerCore>, handler: MadeIn) -> Self {
-        Self(core, handler, None, CallContext::new())
+    pub(crate) fn made_in(core: Arc<PeerCore>, made_in: MadeIn) -> Self {
+        Self { core, made_in, identity: None, context: CallContext::new() }
+    }
+
+    pub(crate) fn with_identity(core: Arc<PeerCore>, identity: Option<Arc<PeerIdentity>>) -> Self {
+        Self { identity, ..Self::new(core) }
     }
 
     pub(crate) fn with_received(mut self, context: CallContext) -> Self {
-        self.3 = context;
+        self.context = context;
         self
     }
 
     pub(crate) fn context_mut(&mut self) -> &mut CallContext {
-        &mut self.3
+        &mut self.context
     }
 
     /// Gives it the context of a request that has come from this peer.
     pub(crate) fn with_request(self, values: Values, deadline: Option<Instant>) -> Self {
-        let of_sender = self.0.sender_context().values();
+        let of_sender = self.core.sender_context().values();
         self.with_received(CallContext::received(values, of_sender, deadline))
     }
 
@@ -155,14 +159,14 @@ impl Peer {
     /// Requests that the handler makes do not inherit the context. To pass it on, use
     /// [`with_context`](crate::WeakTransport::with_context).
     pub fn context(&self) -> &CallContext {
-        &self.3
+        &self.context
     }
 
     /// The handle that a handler gets for a message from this peer.
     #[inline]
     pub(crate) fn for_handler(mut self) -> Self {
-        if let Some(core) = self.0.reply_through.get() {
-            self.0 = Arc::clone(core);
+        if let Some(core) = self.core.reply_through.get() {
+            self.core = Arc::clone(core);
         }
         self
     }
@@ -174,14 +178,15 @@ impl Peer {
     ///
     /// `None` before the first connection, and on the in-process network.
     pub fn identity(&self) -> Option<Arc<PeerIdentity>> {
-        let own =
-            || Some(Arc::new(self.0.node.parent.as_ref()?.identities.present()?.as_peer().clone()));
-        self.2.clone().or_else(|| self.0.status().identity.clone()).or_else(own)
+        let own = || {
+            Some(Arc::new(self.core.node.parent.as_ref()?.identities.present()?.as_peer().clone()))
+        };
+        self.identity.clone().or_else(|| self.core.status().identity.clone()).or_else(own)
     }
 
     /// The peer's address.
     pub fn address(&self) -> &Address {
-        self.0.public_address()
+        self.core.public_address()
     }
 
     /// Connects without sending anything, and waits until the peer is connected. Cancel-safe.
@@ -195,14 +200,14 @@ impl Peer {
     pub async fn connect(&self) -> Result<(), PeerError> {
         consume_budget().await;
         let connected = |status: &Status| status.state == Some(PeerState::Connected);
-        self.0.connected(|status| connected(status).then_some(())).await
+        self.core.connected(|status| connected(status).then_some(())).await
     }
 
     /// Whether the peer is connected now. `false` does not mean that the peer is down, because a node connects only when there
     /// is something to send, and closes idle connections. To find out whether the peer is up, use [`connect`](Self::connect)
     /// with a timeout.
     pub fn is_connected(&self) -> bool {
-        self.0.status().state == Some(PeerState::Connected)
+        self.core.status().state == Some(PeerState::Connected)
     }
 
     /// Whether the node's failure detector considers the peer reachable. A peer counts as reachable unless one of these
@@ -224,14 +229,14 @@ impl Peer {
     /// [`PeerStats::unreachable_for`] measures something else: the time without a connection.
     #[doc(alias("health", "liveness", "failure_detector"))]
     pub fn is_reachable(&self) -> bool {
-        self.0.why_last_unreachable().is_none()
+        self.core.why_last_unreachable().is_none()
     }
 
     /// Closes the connection, if there is one. No tell is lost: the node soon dials again, and sends
     /// unacknowledged tells over the new connection.
     pub fn disconnect(&self) {
-        self.0.status().disconnect = true;
-        self.0.wake.notify_one();
+        self.core.status().disconnect = true;
+        self.core.wake.notify_one();
     }
 
     /// Refuses this `incarnation` of the peer and the earlier ones that this node has met, so that the peer must restart to connect again. Use it for
@@ -252,7 +257,7 @@ impl Peer {
     /// has forgotten the peer, for the last [`max_peers`](crate::ConfigBuilder::max_peers) forgotten peers.
     #[doc(alias("ban", "fence"))]
     pub fn quarantine(&self, incarnation: Incarnation) {
-        let core = &*self.0;
+        let core = &*self.core;
         let mut status = core.status();
         let asked = status.quarantine.max(status.quarantined);
         if status.incarnation > Some(incarnation) || asked >= Some(incarnation) {
@@ -271,12 +276,12 @@ impl Peer {
 
     /// The peer's certificates and the negotiated parameters of the current connection; `None` while there is no connection.
     pub fn connection(&self) -> Option<ConnectionInfo> {
-        self.0.status().link.as_ref().map(|link| link.info())
+        self.core.status().link.as_ref().map(|link| link.info())
     }
 
     /// The peer's statistics at this moment.
     pub fn stats(&self) -> PeerStats {
-        let core = &*self.0;
+        let core = &*self.core;
         let ledger = |(n, lane): (u8, &TellLane)| {
             let (all, pairs) = lane.ledger();
             ((Lane::Tell(n), all), (Lane::Tell(n), pairs))
@@ -345,7 +350,7 @@ mod tests {
         peer.send_gossip(&1_u8).unwrap();
         let limit = Duration::from_secs(10);
         tokio::time::timeout(limit, gossip.recv()).await.expect("an open lane");
-        let held: Vec<_> = peer.0.lanes.iter().map(TellLane::hold).collect();
+        let held: Vec<_> = peer.core.lanes.iter().map(TellLane::hold).collect();
         let sender = peer.clone();
         let sent = std::thread::spawn(move || sender.send_gossip(&2_u8));
         let heard = tokio::time::timeout(limit, gossip.recv()).await;

@@ -44,7 +44,7 @@ pub(crate) struct NegotiatedLink<L> {
 impl<L: BackendLink> NegotiatedLink<L> {
     /// The peer, with this link's identity.
     pub(crate) fn sender(&self) -> Peer {
-        Peer(Arc::clone(&self.peer), Default::default(), self.link.identity(), Default::default())
+        Peer::with_identity(Arc::clone(&self.peer), self.link.identity())
     }
 
     /// Opens a lane whose first message has the number `first`, and writes all that `take` returns. `ready` says when there

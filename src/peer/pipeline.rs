@@ -110,7 +110,7 @@ impl Pipeline {
     ) -> Result<T, CallError> {
         let deadline = from.context().deadline();
         if kind != RequestKind::Gossip && !self.serving.initialized() {
-            let started = until(deadline, pin!(self.started(&from.0.node))).await;
+            let started = until(deadline, pin!(self.started(&from.core.node))).await;
             started.unwrap_or(Err(CallError::Expired)).map_err(|error| self.reject(error))?;
         }
         let entry = lookup();
@@ -238,7 +238,7 @@ pub(crate) struct Outgoing<'a> {
 /// The last steps before a request is sent.
 fn check(peer: &Peer, context: &CallContext, tier: Tier) -> Result<(), CallError> {
     // A node that drains refuses new requests from itself too, unless a handler makes them.
-    let own = peer.0.node.parent.as_ref();
+    let own = peer.core.node.parent.as_ref();
     if tier == Tier::OUTERMOST && own.is_some_and(|own| !own.is_running()) {
         return Err(CallError::ShuttingDown);
     }
@@ -248,7 +248,8 @@ fn check(peer: &Peer, context: &CallContext, tier: Tier) -> Result<(), CallError
 impl Outgoing<'_> {
     /// The request's tier and the node's pipeline, if no step would delay or refuse it. After `None`, use [`send`](Self::send).
     pub(crate) fn unhindered(&self) -> Option<(Tier, Arc<Pipeline>)> {
-        let pipeline = self.peer.0.pipeline.upgrade().filter(|steps| !steps.outgoing.is_set())?;
+        let pipeline =
+            self.peer.core.pipeline.upgrade().filter(|steps| !steps.outgoing.is_set())?;
         let tier = self.tier.filter(|_| self.hooks.max(nesting::hooks()) < MAX_DEPTH)?;
         check(self.peer, &self.context, tier).ok()?;
         Some((tier, pipeline))
@@ -277,7 +278,7 @@ impl Outgoing<'_> {
                     pipeline.outgoing.get(),
                 )
             };
-            let (mut measured, hook) = peer.0.pipeline.upgrade().map(begin).unwrap_or_default();
+            let (mut measured, hook) = peer.core.pipeline.upgrade().map(begin).unwrap_or_default();
             let hooks = hooks.max(nesting::hooks());
             let start = |context: CallContext, tier| {
                 or_fail(check(peer, &context, tier).map(|()| work(context, tier)))

@@ -20,7 +20,7 @@ pub fn socket_of(number: u8) -> SocketAddr {
 
 /// How many directions of QUIC streams, including lanes, the node holds on its present connection to `peer`.
 pub fn open_halves(peer: &Peer) -> usize {
-    peer.0.status().link.as_ref().map_or(0, |link| link.backend().open_halves())
+    peer.core.status().link.as_ref().map_or(0, |link| link.backend().open_halves())
 }
 
 #[doc(hidden)]

@@ -118,10 +118,10 @@ impl ClusterTransport {
             + self.0.node.lost_messages.load(Ordering::Relaxed);
         for (peer, before) in peers {
             let tells = peer.stats().tells();
-            let (calls, streams) = peer.0.limits_in_use().map_or((0, 0), Limits::interrupted);
+            let (calls, streams) = peer.core.limits_in_use().map_or((0, 0), Limits::interrupted);
             report.interrupted_calls += calls;
             report.interrupted_streams += streams;
-            report.interrupted_messages += peer.0.inbound.interrupted();
+            report.interrupted_messages += peer.core.inbound.interrupted();
             report.acknowledged += tells.acknowledged_frames;
             // Tells are pending here only if a task did not end in time. They were not delivered either.
             let (lost, pending) = (tells.lost_in_all(), tells.pending());
@@ -151,25 +151,25 @@ struct Open(Arc<Registry>, Vec<Peer>);
 impl Drop for Open {
     fn drop(&mut self) {
         self.0.close();
-        self.1.iter().for_each(|peer| peer.0.close());
+        self.1.iter().for_each(|peer| peer.core.close());
     }
 }
 
 /// Appends the peers to which the node has first sent during its shutdown.
 fn with_new(mut peers: Vec<Peer>, registry: &Registry) -> Vec<Peer> {
-    let known: BTreeSet<_> = peers.iter().map(|peer| Arc::as_ptr(&peer.0)).collect();
+    let known: BTreeSet<_> = peers.iter().map(|peer| Arc::as_ptr(&peer.core)).collect();
     let new = registry.all().into_iter().filter(|peer| !known.contains(&Arc::as_ptr(peer)));
     peers.extend(new.map(Peer::new));
     peers
 }
 
 fn limits(peers: &[Peer]) -> Vec<&Limits> {
-    peers.iter().filter_map(|peer| peer.0.limits_in_use()).collect()
+    peers.iter().filter_map(|peer| peer.core.limits_in_use()).collect()
 }
 
 /// Ends the hidden nodes behind those of `peers` that are the node itself.
 fn close_loopback(peers: &[Peer], deadline: std::time::Instant) {
-    let nodes = peers.iter().map(|peer| &peer.0.node);
+    let nodes = peers.iter().map(|peer| &peer.core.node);
     nodes.filter(|node| node.parent.is_some()).for_each(|node| node.close(deadline));
 }
 
@@ -186,7 +186,7 @@ async fn explained(peers: &[Peer], settled: impl Future<Output = ()>) {
         return;
     }
     let waits = |peer: &&Peer| {
-        let core = &peer.0;
+        let core = &peer.core;
         !core.is_settled() || core.inbound.in_mailboxes() > 0 || core.call_stats().under_way > 0
     };
     let mut waited_for = peers.iter().filter(waits);
@@ -204,7 +204,7 @@ async fn end(node: Arc<NodeState>, open: Open, deadline: Instant) {
     // handlers of tells that are busy at the end get another.
     let rest = (deadline.saturating_duration_since(Instant::now()) / 10).min(LINGER);
     let soon = deadline - rest;
-    let in_mailboxes = join_all(peers.iter().map(|peer| peer.0.inbound.mailboxes_settled()));
+    let in_mailboxes = join_all(peers.iter().map(|peer| peer.core.inbound.mailboxes_settled()));
     let settled = async {
         // While the actors can still reply.
         in_mailboxes.await;
@@ -228,7 +228,7 @@ async fn end(node: Arc<NodeState>, open: Open, deadline: Instant) {
     let said = async {
         node.last_gossip.closed().await;
         for peer in &peers {
-            peer.0.dialled_for_goodbye(LINGER).await;
+            peer.core.dialled_for_goodbye(LINGER).await;
         }
     };
     // The last gossip often says that this node leaves. And without an acknowledgement, a peer reports tells as lost that were
@@ -241,13 +241,13 @@ async fn end(node: Arc<NodeState>, open: Open, deadline: Instant) {
     close_loopback(&peers, deadline.into_std());
     let ended = async {
         let all = async {
-            for node in peers.iter().map(|peer| &peer.0.node).chain([&node]) {
+            for node in peers.iter().map(|peer| &peer.core.node).chain([&node]) {
                 node.ended.wait().await;
             }
         };
         if timeout_at(deadline, all).await.is_err() {
             // An earlier call may have a later deadline, and handlers would go on until then.
-            peers.iter().for_each(|peer| peer.0.inbound.end());
+            peers.iter().for_each(|peer| peer.core.inbound.end());
             node.ended.wait().await;
         }
     };

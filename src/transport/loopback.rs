@@ -57,7 +57,7 @@ impl Loopback {
             registry.peer(other).ok().map(Peer::new)
         };
         let [sender, receiver] = [start(own, &alias)?, start(&alias, own)?];
-        let _ = receiver.0.reply_through.set(Arc::clone(&sender.0));
+        let _ = receiver.core.reply_through.set(Arc::clone(&sender.core));
         Some(Self { peers: [sender, receiver] })
     }
 
@@ -72,7 +72,7 @@ impl Loopback {
         };
         let sent = sender.tells().accepted_frames + sender.gossip.accepted;
         (sent + calls.made + calls.streams_opened > 0).then(|| PeerStats {
-            incarnation: self.peers[0].0.node.parent.as_ref().map(|own| own.incarnation),
+            incarnation: self.peers[0].core.node.parent.as_ref().map(|own| own.incarnation),
             link: None,
             calls,
             received: receiver.received,
@@ -114,7 +114,7 @@ impl WeakTransport {
             let loopback = inner
                 .loopback
                 .get_or_init(|| inner.node.is_running().then(|| Loopback::start(&inner))?);
-            Ok(Arc::clone(&loopback.as_ref().ok_or(PeerError::ShuttingDown)?.peers[0].0))
+            Ok(Arc::clone(&loopback.as_ref().ok_or(PeerError::ShuttingDown)?.peers[0].core))
         } else {
             inner.registry.peer(address)
         }

@@ -341,7 +341,7 @@ impl<R, E> Future for MethodCall<R, E> {
         let result = match &mut self.call {
             Ok(call) => ready!(Pin::new(&mut *call).poll(cx)).map_err(|error| {
                 let (peer, limit) = (call.peer(), call.limit());
-                MethodError::new(method, error, limit, Some(peer.0.node.public()), Some(peer))
+                MethodError::new(method, error, limit, Some(peer.core.node.public()), Some(peer))
             }),
             Err((error, to)) => {
                 ready!(poll_budget(cx));

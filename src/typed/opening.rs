@@ -199,7 +199,7 @@ impl Plan {
     ) -> Result<Opened, Ending> {
         let give_up_at = by.min(after(DEFAULT_TIMEOUT));
         let margin = (give_up_at - Instant::now()) / 16;
-        let mut backoff = peer.0.node.config.backoff_min;
+        let mut backoff = peer.core.node.config.backoff_min;
         loop {
             let opened = self.open(peer, context.clone(), tier, by).await;
             // A group tries another member instead.
@@ -209,12 +209,12 @@ impl Plan {
             // The next attempt gets at least half of the time that is left. It must end in time although a packet is lost,
             // or its error would not say that no handler has run.
             let half = (give_up_at - Instant::now()) / 2;
-            if half <= margin + 2 * peer.0.rtt() {
+            if half <= margin + 2 * peer.core.rtt() {
                 return opened;
             }
             // Streams that were refused together must not all return together.
-            let pause = jittered(backoff.min(half), &mut peer.0.node.random());
-            let shutdown = timeout(pause, peer.0.node.shutting_down());
+            let pause = jittered(backoff.min(half), &mut peer.core.node.random());
+            let shutdown = timeout(pause, peer.core.node.shutting_down());
             let failing_fast = (self.fail_fast != FailFast::Never).then_some(peer);
             if Watch::new(None, failing_fast, false).run(shutdown).await?.is_ok() {
                 return Err(CallError::ShuttingDown.into());
@@ -235,7 +235,7 @@ impl Plan {
         // The peer whose absence fails the request: until that is sent, and afterwards.
         let unsent = (self.fail_fast != FailFast::Never).then_some(peer);
         let failing_fast = (self.fail_fast == FailFast::Always).then_some(peer);
-        if let Some(reason) = unsent.and_then(|peer| peer.0.why_unreachable(self.choice)) {
+        if let Some(reason) = unsent.and_then(|peer| peer.core.why_unreachable(self.choice)) {
             return Err(CallError::Unreachable { reason, sent: false }.into());
         }
         let deadline = context.deadline();
@@ -248,7 +248,7 @@ impl Plan {
         let sending = async {
             let Shape::Feed { finite, counted } = self.shape else { return request.send().await };
             let reader = subscriber::subscribe(request, finite, counted);
-            Ok((reader.await?, FrameWriter::new(None, &peer.0)))
+            Ok((reader.await?, FrameWriter::new(None, &peer.core)))
         };
         let sending = async { Watch::sending(unsent, self.choice).run(sending).await? };
         let (reader, writer) =
@@ -269,7 +269,7 @@ pub(crate) async fn accepted<W>(
     mut watch: Watch,
 ) -> Result<(FrameReader, W), Ending> {
     let (mut reader, writer) = sending.await.map_err(|error| {
-        let lacks_memory = !peer.0.memory.may_open_stream();
+        let lacks_memory = !peer.core.memory.may_open_stream();
         Ending::at(if lacks_memory { Limit::TotalMemory } else { Limit::MaxStreams }, error)
     })?;
     let first = watch.run(poll_fn(|cx| reader.poll(cx))).await?;
@@ -280,7 +280,7 @@ pub(crate) async fn accepted<W>(
         Err(error) => Ending::at(reader.limit(), error),
     };
     if let Ending::Call(error) = &ending {
-        peer.0.note_failed_request(error);
+        peer.core.note_failed_request(error);
     }
     Err(ending)
 }

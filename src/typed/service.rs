@@ -113,7 +113,7 @@ impl<Q: Serialize, R: DeserializeOwned, E: DeserializeOwned> Service<Q> for Meth
         if self.vacancy.is_none()
             && let (Ok(peer), Some(tier)) = (self.node.peer_or_self(&self.to), nesting::enter())
         {
-            let limits = peer.0.limits();
+            let limits = peer.core.limits();
             let name = limits.outgoing.calls_of(self.method.name()).id;
             self.vacancy = limits.outgoing.permits.vacancy(tier, name).map(Box::pin);
         }

@@ -190,7 +190,7 @@ impl<T> Topic<T> {
         let send = |member: &Address| {
             let peer = node.peer_or_self(member)?;
             encoded.as_ref().map_err(refusal)?;
-            peer.0.expire_goodbye();
+            peer.core.expire_goodbye();
             let tell = frame(self.name, &payload.0);
             let receipt = peer.send_confirmed(&tell).map_err(|error| refusal(&error))?;
             Ok((peer, receipt))
@@ -209,7 +209,7 @@ impl<T> Topic<T> {
                         Ok(receipt) => receipt.map_err(|why| unconfirmed(why, &peer)),
                         Err(_) => Err(CallError::DeadlinePassed),
                     },
-                    reason = peer.0.unreachable(false, Choice::OnlyThisPeer) => {
+                    reason = peer.core.unreachable(false, Choice::OnlyThisPeer) => {
                         Err(CallError::Unreachable { reason, sent: true })
                     }
                 }
@@ -358,7 +358,7 @@ pub(crate) fn unconfirmed(why: Unconfirmed, peer: &Peer) -> CallError {
             None => CallError::Failed("the message was not handled: see the peer's log".into()),
         },
         LostReason::Expired if sent => CallError::DeadlinePassed,
-        LostReason::Expired => CallError::NotConnected(peer.0.status().why_not_connected()),
+        LostReason::Expired => CallError::NotConnected(peer.core.status().why_not_connected()),
         LostReason::PeerRestarted => CallError::ConnectionLost(AssociationError::Reset),
         LostReason::ShutDown if sent => CallError::ConnectionLost(AssociationError::ShuttingDown),
         LostReason::ShutDown => CallError::ShuttingDown,

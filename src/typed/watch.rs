@@ -33,7 +33,7 @@ impl Watch {
         failing_fast: Option<&Peer>,
         on_link: bool,
     ) -> Self {
-        let watched = |peer: &Peer| (peer.clone(), Arc::clone(&peer.0.limits().failing_fast));
+        let watched = |peer: &Peer| (peer.clone(), Arc::clone(&peer.core.limits().failing_fast));
         Self { deadline, failing_fast: failing_fast.map(watched), on_link, ..Self::default() }
     }
 
@@ -82,7 +82,7 @@ impl Watch {
             let choice = self.choice;
             let unreachable = async move {
                 let Some((peer, _)) = peer else { return pending().await };
-                CallError::Unreachable { reason: peer.0.unreachable(sent, choice).await, sent }
+                CallError::Unreachable { reason: peer.core.unreachable(sent, choice).await, sent }
             };
             let ended = async move { until(deadline, pin!(unreachable)).await };
             Mutex::new(Box::pin(async { ended.await.unwrap_or(CallError::DeadlinePassed) }))

@@ -219,7 +219,7 @@ fn call<A: DeserializeOwned + 'static>(
         match timeout(patience * 3 / 4, peer.connect()).await {
             Ok(Ok(())) => call.await,
             Ok(Err(_)) => Err(CallError::ShuttingDown),
-            Err(_) => Err(CallError::NotConnected(peer.0.status().why_not_connected())),
+            Err(_) => Err(CallError::NotConnected(peer.core.status().why_not_connected())),
         }
     })
 }

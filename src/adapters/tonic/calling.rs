@@ -13,7 +13,7 @@ use crate::transport::WeakTransport;
 
 /// Not a counter, because the server may still have the tokens of an earlier process.
 pub(super) fn new_token(peer: &Peer) -> u64 {
-    peer.0.node.public().random().next_u64()
+    peer.core.node.public().random().next_u64()
 }
 
 /// The first part of a response, and whether it shows that the RPC has failed.
@@ -29,7 +29,7 @@ pub(super) struct Calling {
 
 impl Calling {
     pub(super) fn new(call: Call<First>, node: &WeakTransport, token: u64) -> Self {
-        let continuing = call.peer().0.limits().continuing.subscribe();
+        let continuing = call.peer().core.limits().continuing.subscribe();
         let expected =
             node.upgrade().map(|node| node.handlers().grpc.awaited.expect(call.peer(), token));
         Self { call, continuing, expected }

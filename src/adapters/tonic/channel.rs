@@ -300,7 +300,7 @@ impl Rpc {
             let result = tokio::select! {
                 biased;
                 result = calling.response() => result,
-                reason = peer.0.disconnected(), if of_group.is_none() => Err(if calling.call.is_sent() {
+                reason = peer.core.disconnected(), if of_group.is_none() => Err(if calling.call.is_sent() {
                     CallError::ConnectionLost(reason)
                 } else {
                     CallError::Unreachable { reason, sent: false }
@@ -342,9 +342,9 @@ impl Rpc {
                 };
                 let absent = async {
                     if of_group.is_some() {
-                        peer.0.unreachable(false, Choice::AnyMember).await
+                        peer.core.unreachable(false, Choice::AnyMember).await
                     } else {
-                        peer.0.disconnected().await
+                        peer.core.disconnected().await
                     }
                 };
                 let sending = async {
@@ -415,7 +415,7 @@ impl Rpc {
 }
 
 fn failed(error: CallError, limit: Option<Limit>, peer: &Peer) -> Failed {
-    MethodError::new(NAME, error, limit, Some(peer.0.node.public()), Some(peer.address()))
+    MethodError::new(NAME, error, limit, Some(peer.core.node.public()), Some(peer.address()))
 }
 
 /// The key under which a group learns how its members serve `service`. A proxy may see any number of names, so few are kept.

@@ -185,8 +185,8 @@ impl Endpoint {
         mut server: Address,
     ) -> Result<Address, ConnectError> {
         while let Ok(peer) = node.peer_or_self(&server) {
-            let changed = peer.0.changed.notified();
-            if !peer.0.status().is_link_rejected() {
+            let changed = peer.core.changed.notified();
+            if !peer.core.status().is_link_rejected() {
                 break;
             }
             // Boxed, to keep the future of every RPC small.

@@ -186,7 +186,7 @@ impl Receiver {
             // The metrics have counted the call as a success, so only a failure is news.
             Some(Source::Rest(rest)) => {
                 let (_, server, path) = &*rest;
-                if let (Err(failure), Some(pipeline)) = (outcome, server.0.pipeline.upgrade()) {
+                if let (Err(failure), Some(pipeline)) = (outcome, server.core.pipeline.upgrade()) {
                     pipeline.stats.count_late(Side::Client, path, failure);
                 }
             }

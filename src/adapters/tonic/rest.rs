@@ -54,9 +54,9 @@ async fn arrival(
     let reason = tokio::select! {
         biased;
         Ok(reader) = &mut expected.stream => return Ok(reader),
-        reason = server.0.disconnected() => reason,
+        reason = server.core.disconnected() => reason,
         // A connection that delivers nothing for so long has ended, although another may have taken its place.
-        () = sleep(2 * server.0.node.config.idle_timeout) => AssociationError::TimedOut,
+        () = sleep(2 * server.core.node.config.idle_timeout) => AssociationError::TimedOut,
     };
     Err(CallError::ConnectionLost(reason))
 }

@@ -180,7 +180,7 @@ impl Rpc {
         if rest.is_whole() {
             return encode(&first).map(CallResponse::Typed);
         }
-        let Some(memory) = self.from.0.memory.admit_stream(STREAM_BYTES + TONIC_BUFFER_BYTES)
+        let Some(memory) = self.from.core.memory.admit_stream(STREAM_BYTES + TONIC_BUFFER_BYTES)
         else {
             return self.refuse_stream();
         };
@@ -213,7 +213,7 @@ impl Rpc {
         let sent = sent.and_then(|sent| sent.ok_or_else(|| CallError::Failed(PANICKED.into())));
         let failure = sent.as_ref().err().map(Failure::from);
         if let Some(failure) = failure.or(self.count(rest.failure).then_some(Failure::APPLICATION))
-            && let Some(pipeline) = self.from.0.pipeline.upgrade()
+            && let Some(pipeline) = self.from.core.pipeline.upgrade()
         {
             pipeline.stats.count_late(Side::Server, &self.path, failure);
         }
@@ -244,7 +244,7 @@ impl Rpc {
     /// Counts the code of the service's `failure`, and returns whether there is one.
     fn count(&self, failure: Option<Code>) -> bool {
         if let Some(code) = failure {
-            let pipeline = self.from.0.pipeline.clone();
+            let pipeline = self.from.core.pipeline.clone();
             CodeCounter { pipeline, side: Side::Server, path: self.path.as_str().into() }
                 .count(code);
         }
@@ -275,7 +275,7 @@ impl Rpc {
         }
         let malformed = |error: http::Error| CallError::QuestionRefused(error.to_string());
         let info =
-            TcpConnectInfo { local_addr: None, remote_addr: self.from.0.status().last_found };
+            TcpConnectInfo { local_addr: None, remote_addr: self.from.core.status().last_found };
         let request =
             Request::post(self.uri(authority).map_err(malformed)?).version(http::Version::HTTP_2);
         let request = request.extension(self.from.clone()).extension(info).body(body);
@@ -293,7 +293,11 @@ impl Rpc {
         let is_unknown =
             matches!(code, Code::Unimplemented | Code::Unauthenticated | Code::PermissionDenied);
         if cfg!(feature = "metrics") && !is_unknown && status.is_none() {
-            self.from.0.pipeline.upgrade().inspect(|pipeline| pipeline.stats.confirm(&self.path));
+            self.from
+                .core
+                .pipeline
+                .upgrade()
+                .inspect(|pipeline| pipeline.stats.confirm(&self.path));
         }
         let mut rest = Parts::new(response.into_body()).await;
         let (headers, has_failed) = (
@@ -302,7 +306,7 @@ impl Rpc {
         );
         let first = Part { status: status.map(Into::into), headers, ..rest.first() };
         if !rest.is_whole() {
-            rest.charge(&self.from.0.memory.unsent_items);
+            rest.charge(&self.from.core.memory.unsent_items);
         }
         Ok(Begun { first, rest, has_failed })
     }

@@ -38,21 +38,21 @@ impl Method {
         let [caller, other_caller] = ["b:1", "c:1"].map(|at| node.peer_at(at).unwrap());
         let (responses, unsent, name) = (Arc::default(), watch::Sender::default(), "read".into());
         for peer in [&caller, &other_caller] {
-            peer.0.limits().incoming.calls_of("read").response_len.store(4 << 20, Relaxed);
+            peer.core.limits().incoming.calls_of("read").response_len.store(4 << 20, Relaxed);
         }
         Self { _node: node, caller, other_caller, responses, unsent, name }
     }
 
     fn throttle<'a>(&'a self, from: &'a Peer) -> Throttle<'a> {
         let Self { responses, unsent, name, .. } = self;
-        let (limits, tier) = (from.0.limits(), Tier::OUTERMOST);
+        let (limits, tier) = (from.core.limits(), Tier::OUTERMOST);
         Throttle { limits, responses, unsent, name, tier, time_left: TIME_LIMIT }
     }
 
     /// Leaves so many MiB of responses to the first caller unsent.
     fn leave_unsent(&self, mib: u64) -> Unsent {
-        let of_name = self.caller.0.limits().incoming.calls_of(&self.name);
-        let responses = of_name.responses(&self.caller.0.memory);
+        let of_name = self.caller.core.limits().incoming.calls_of(&self.name);
+        let responses = of_name.responses(&self.caller.core.memory);
         (responses.holder.charge(mib * MIB), [self.unsent.subscribe(), responses.hold()])
     }
 
@@ -69,7 +69,7 @@ fn is_paused(throttle: Throttle<'_>) -> bool {
 }
 
 fn admission(from: &Peer) -> Admission<'_> {
-    Admission { peer: &*from.0, method: "read", deadline: after(TIME_LIMIT), priority: None }
+    Admission { peer: &*from.core, method: "read", deadline: after(TIME_LIMIT), priority: None }
 }
 
 #[tokio::test(start_paused = true)]
@@ -154,10 +154,10 @@ async fn a_call_in_the_queue_of_the_method_s_limit_holds_no_memory() {
     let (method, limit) = (Method::new(), MethodLimit::new(1));
     let (_unsent, throttle) = (method.leave_unsent(90), method.throttle(&method.caller));
     let _running = throttle.admit(admission(&method.caller), Some(&limit)).await;
-    let used = method.caller.0.memory.account.used();
+    let used = method.caller.core.memory.account.used();
     let mut waiting = pin!(throttle.admit(admission(&method.caller), Some(&limit)));
     assert!(waiting.as_mut().now_or_never().is_none());
-    assert_eq!(method.caller.0.memory.account.used(), used);
+    assert_eq!(method.caller.core.memory.account.used(), used);
 }
 
 #[tokio::test(start_paused = true)]
@@ -212,7 +212,7 @@ async fn a_large_response_shows_its_progress_in_pieces_unless_it_is_raft_s() {
         let message = response(|buf| put_copied(&[0; 2 * CHUNK], buf)).unwrap();
         let held = throttle.reserve(message, &permit, Clearance::default(), after(TIME_LIMIT));
         let mut writes = Writes(0);
-        send_response(&mut writes, held.await, None, &method.caller.0.node).await.unwrap();
+        send_response(&mut writes, held.await, None, &method.caller.core.node).await.unwrap();
         writes.0
     };
     assert!(writes(Tier::OUTERMOST).await >= MIN_PIECES);

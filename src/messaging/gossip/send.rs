@@ -28,23 +28,23 @@ impl Peer {
     /// [`Encode`](SendError::Encode), [`TooLarge`](SendError::TooLarge) or [`ShuttingDown`](SendError::ShuttingDown).
     /// [`Membership`](SendError::Membership) if this node's membership adapter exchanges gossip with the peer.
     pub fn send_gossip<G: Serialize + ?Sized>(&self, gossip: &G) -> Result<(), SendError<()>> {
-        if self.0.has_adapter.load(Ordering::Relaxed) {
+        if self.core.has_adapter.load(Ordering::Relaxed) {
             return Err(SendError::Membership(()));
         }
-        self.gossip_pushed(self.0.gossip.push(gossip))
+        self.gossip_pushed(self.core.gossip.push(gossip))
     }
 
     /// Queues a packet of a membership adapter.
     #[cfg(any(feature = "foca", feature = "chitchat"))]
     pub(crate) fn send_membership(&self, packet: &[u8]) -> Result<(), SendError<()>> {
         self.note_adapter();
-        self.gossip_pushed(self.0.gossip.push(serde_bytes::Bytes::new(packet)))
+        self.gossip_pushed(self.core.gossip.push(serde_bytes::Bytes::new(packet)))
     }
 
     /// Notes that the peer runs a membership adapter.
     #[cfg(any(feature = "foca", feature = "chitchat"))]
     pub(crate) fn note_adapter(&self) {
-        self.0.has_adapter.store(true, Ordering::Relaxed);
+        self.core.has_adapter.store(true, Ordering::Relaxed);
     }
 
     /// Queues a message of a gossip topic.
@@ -53,12 +53,12 @@ impl Peer {
         topic: &'static str,
         message: &RemoteTellRef<'_>,
     ) -> Result<(), SendError<()>> {
-        self.gossip_pushed(self.0.gossip.push_topic(topic, message))
+        self.gossip_pushed(self.core.gossip.push_topic(topic, message))
     }
 
     fn gossip_pushed(&self, pushed: Result<Wake, Refused>) -> Result<(), SendError<()>> {
         if pushed.map_err(|refused| refusal(refused, ()))? == Wake::Driver {
-            self.0.wake.notify_one();
+            self.core.wake.notify_one();
         }
         Ok(())
     }

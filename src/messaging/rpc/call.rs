@@ -197,11 +197,11 @@ impl<A> Call<A> {
             let mut request = request.and_then(|request| client::complete(request, &context));
             if let Ok(request) = &mut request
                 && let Some(ticket) =
-                    join::try_join(&peer.0, request, &context, of_name, tier, options)
+                    join::try_join(&peer.core, request, &context, of_name, tier, options)
             {
                 return Running::Joined(ticket, measured, None);
             }
-            let (peer, of_name) = (Arc::clone(&peer.0), Arc::clone(of_name));
+            let (peer, of_name) = (Arc::clone(&peer.core), Arc::clone(of_name));
             return self.exchange(|progress| async move {
                 let result = async {
                     client::run(&peer, request?, context, &of_name, tier, options, progress).await
@@ -220,7 +220,7 @@ impl<A> Call<A> {
                 let mut request = request.and_then(|request| client::complete(request, &context));
                 if let Ok(request) = &mut request
                     && let Some(ticket) =
-                        join::try_join(&peer.0, request, &context, of_name, tier, options)
+                        join::try_join(&peer.core, request, &context, of_name, tier, options)
                 {
                     progress.on_sent();
                     let on_limit = |limit| progress.on_limit(limit);
@@ -230,7 +230,7 @@ impl<A> Call<A> {
                 }
                 Either::Right(Box::pin(async move {
                     client::run(
-                        &peer.0,
+                        &peer.core,
                         request?,
                         context,
                         of_name,
@@ -251,7 +251,7 @@ impl<A> Call<A> {
         &self,
         call: impl FnOnce(Progress) -> F,
     ) -> Running {
-        Running::Exchange(Exchange::new(self.peer.0.watchdog(), |progress| {
+        Running::Exchange(Exchange::new(self.peer.core.watchdog(), |progress| {
             Box::pin(call(progress))
         }))
     }
@@ -266,7 +266,7 @@ fn conclude(
 ) -> Result<Bytes, CallError> {
     attempt::conclude(reply?, of_name).map_err(|(error, limit)| {
         if error == CallError::TooMany {
-            client::log_shed_by_peer(&peer.0, of_name, limit);
+            client::log_shed_by_peer(&peer.core, of_name, limit);
             on_limit(limit);
         }
         error
@@ -301,12 +301,12 @@ impl<A> Future for Call<A> {
         // The released variant has no field for the name.
         if matches!(result, Err(CallError::NoHandler))
             && !of_name.reported.swap(true, Ordering::Relaxed)
-            && peer.0.node.may_log(Instant::now().into_std())
+            && peer.core.node.may_log(Instant::now().into_std())
         {
             tracing::warn!(peer = %peer.address(), name = ?of_name.name, "the peer has no handler for this call");
         }
         let (response, mut measured) =
-            result.inspect_err(|error| peer.0.note_failed_request(error))?;
+            result.inspect_err(|error| peer.core.note_failed_request(error))?;
         let decoded = decode(response);
         measured.end(decoded.as_ref().map(drop).map_err(Failure::from));
         Poll::Ready(decoded)
@@ -425,7 +425,7 @@ impl Peer {
             },
             kind: RequestKind::Call,
             context: CallContext::new(),
-            of_name: self.0.limits().outgoing.calls_of(if name.len() > MAX_FRAME {
+            of_name: self.core.limits().outgoing.calls_of(if name.len() > MAX_FRAME {
                 ""
             } else {
                 name

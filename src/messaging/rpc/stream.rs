@@ -165,7 +165,7 @@ impl Peer {
             return Err(StreamError::NameTooLong(name.len()));
         }
         let attempt = || self.clone().open(name.into(), context.clone(), tier, deadline);
-        let (raw, ties) = while_polled(&self.0.node.runtime, attempt).await?;
+        let (raw, ties) = while_polled(&self.core.node.runtime, attempt).await?;
         Ok(ByteStream::new(raw, ties, name.into(), self.clone().for_handler()))
     }
 
@@ -177,7 +177,7 @@ impl Peer {
         tier: Tier,
         deadline: Instant,
     ) -> Result<(RawStream, Ties), StreamError> {
-        let peer = &*self.0;
+        let peer = &*self.core;
         if peer.gossip.is_closed() {
             return Err(StreamError::ShuttingDown);
         }
@@ -204,7 +204,7 @@ impl Peer {
                 }
                 write_opening(&mut raw, &name, &context, tier).await?;
                 let owner = Owner::new(&raw, (charge, limits.unfinished.subscribe()));
-                let ties = owner.spawn(&self.0, (permit, of_link));
+                let ties = owner.spawn(&self.core, (permit, of_link));
                 return Ok((raw, ties));
             }
         };
@@ -308,7 +308,7 @@ impl ByteStream {
     /// A shutdown waits for open streams, so end a long-lived stream when this future completes. The future does not borrow the
     /// stream.
     pub fn shutting_down(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.peer.0.node.shutting_down()
+        self.peer.core.node.shutting_down()
     }
 
     /// Resets the stream in both directions. The other side gets `reason` in [`StreamError::Reset`]. Your application defines

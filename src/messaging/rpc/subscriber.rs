@@ -24,7 +24,7 @@ pub(crate) async fn subscribe(
     is_finite: bool,
     is_counted: bool,
 ) -> Result<FrameReader, CallError> {
-    let node = request.peer.0.node.public();
+    let node = request.peer.core.node.public();
     // A shutdown waits for running handlers, and so for the finite feeds that they read.
     let is_drained = is_finite && nesting::enter() != Some(Tier::OUTERMOST);
     if !node.is_running() && !is_drained {
@@ -32,7 +32,7 @@ pub(crate) async fn subscribe(
     }
     let (mut opened, opening) = oneshot::channel();
     node.runtime.clone().spawn(async move {
-        let node = Arc::clone(&request.peer.0.node);
+        let node = Arc::clone(&request.peer.core.node);
         let sent = tokio::select! {
             biased;
             () = opened.closed() => return,
@@ -75,6 +75,6 @@ async fn send(request: Request) -> Result<(FrameReader, FrameWriter), CallError>
     let (peer, send_by) = (request.peer.clone(), request.send_by);
     timeout_at(send_by, request.send()).await.unwrap_or_else(|_| match peer.is_connected() {
         true => Err(CallError::TooMany),
-        false => Err(CallError::NotConnected(peer.0.status().why_not_connected())),
+        false => Err(CallError::NotConnected(peer.core.status().why_not_connected())),
     })
 }

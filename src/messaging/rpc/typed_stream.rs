@@ -94,7 +94,7 @@ pub(crate) async fn serve(
     let name = name_of(&stream.name).unwrap_or_default().to_owned();
     let ends = Arc::clone(&stream.raw.monitor).ends();
     let from = stream.from.clone().for_handler();
-    let _drained = from.0.node.public().subscriptions.hold();
+    let _drained = from.core.node.public().subscriptions.hold();
     let reads = Arc::clone(&stream.reads);
     let (mut reader, writer) = frames::split(stream.accept());
     let (open, reading) = oneshot::channel();

@@ -63,7 +63,7 @@ impl Peer {
     /// [`FlushError::Lost`] if tells were lost that no earlier flush has reported. [`FlushError::Cycle`] if handlers are
     /// waiting for each other.
     pub async fn flush(&self) -> Result<(), FlushError> {
-        let core = &*self.0;
+        let core = &*self.core;
         let reported = core.reported_losses.load(Ordering::Acquire);
         let is_handler = TellId::current().is_some() || core.node.public().actor_tasks.has_caller();
         let depth = if is_handler { Depth::Mailbox } else { Depth::Actor };
@@ -83,7 +83,7 @@ impl Peer {
     }
 
     async fn settled_to(&self, depth: Depth) -> Result<(), Cycle> {
-        let (lanes, outboxes) = (&self.0.lanes, &self.0.outboxes);
+        let (lanes, outboxes) = (&self.core.lanes, &self.core.outboxes);
         let ends = || Vec::from_iter(lanes.iter().map(|lane| lane.positions().1));
         let held_end = outboxes.lock().end();
         let is_holding = || outboxes.lock().holds_before(held_end);
@@ -130,13 +130,13 @@ impl Peer {
     ) -> Result<impl Future<Output = Result<(), Unconfirmed>> + use<>, SendError<()>> {
         let (peer, receipt) = (self.clone(), Receipt::default());
         let mut lane = 0;
-        let pushed = self.0.lanes.push(tell, |chosen, routed| {
+        let pushed = self.core.lanes.push(tell, |chosen, routed| {
             lane = usize::from(routed.lane);
             chosen.push_with_receipt(routed, &receipt)
         });
-        self.0.pushed(pushed, ())?;
-        let mut until = vec![0; self.0.lanes.len()];
-        until[lane] = self.0.lanes[lane].positions().1;
+        self.core.pushed(pushed, ())?;
+        let mut until = vec![0; self.core.lanes.len()];
+        until[lane] = self.core.lanes[lane].positions().1;
         Ok(async move {
             let settled = pin!(async { receipt.wait().await.clone().map(drop) });
             let result = peer.unless_cycle(settled, || Goal::Flush(until.clone())).await;
@@ -155,7 +155,7 @@ impl Peer {
             if let Poll::Ready(output) = wait.as_mut().poll(context) {
                 return Poll::Ready(Ok(output));
             }
-            let detect = || Box::pin(deadlock::cycle(&self.0, &self.1, goal()));
+            let detect = || Box::pin(deadlock::cycle(&self.core, &self.made_in, goal()));
             cycle.get_or_insert_with(detect).as_mut().poll(context).map(Err)
         })
     }

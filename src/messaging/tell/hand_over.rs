@@ -75,7 +75,7 @@ impl HandOver {
     pub(super) fn new(from: Peer, taken: Taken, pass: Pass) -> Self {
         let (begun, scope, failures) = (Instant::now(), Scope::Raw, Vec::new());
         Self {
-            context: from.0.sender_context(),
+            context: from.core.sender_context(),
             context_version: 0,
             from,
             taken,
@@ -123,7 +123,7 @@ impl HandOver {
             self.at = 0;
         }
         let len = next_frame(&mut &pieces[0][self.at..])?.len();
-        (!self.from.0.inbound.is_over()).then_some(self.at + PREFIX..self.at + PREFIX + len)
+        (!self.from.core.inbound.is_over()).then_some(self.at + PREFIX..self.at + PREFIX + len)
     }
 
     /// Whether the present handler may get any further tell.
@@ -152,7 +152,7 @@ impl HandOver {
             let frame = self.locate()?;
             match TellDecoder::default().decode(&self.taken.run.pieces[0][frame.clone()]) {
                 Ok(tell) => return Some(show(&tell)),
-                Err(error) => self.from.0.report(self.taken.refused(frame.end - self.at, error)),
+                Err(error) => self.from.core.report(self.taken.refused(frame.end - self.at, error)),
             }
             self.at = frame.end;
         }
@@ -252,7 +252,7 @@ impl HandOver {
             None => self.taken.handled(len),
             Some(error) => {
                 self.failures.push(Failure::FAILED);
-                self.from.0.report(self.taken.failed(len, error));
+                self.from.core.report(self.taken.failed(len, error));
             }
         }
         self.passed += 1;
@@ -297,13 +297,13 @@ impl HandOver {
         let more = catch_unwind(AssertUnwindSafe(|| {
             for _ in 0..FEW {
                 let Some(frame) = next_frame(&mut &piece[self.at..]) else { return Then::GoOn };
-                if self.from.0.inbound.is_over() || !self.is_in_scope(frame) {
+                if self.from.core.inbound.is_over() || !self.is_in_scope(frame) {
                     return Then::Stop;
                 }
                 let Ok(tell) = decoder.decode(frame) else { return Then::Stop };
                 self.len = PREFIX + frame.len();
                 self.at += self.len;
-                let arrival = Arrival { peer: &self.from.0, tells: &self.taken };
+                let arrival = Arrival { peer: &self.from.core, tells: &self.taken };
                 match sink.deliver_or_return(arrival, tell) {
                     Ok(()) => {
                         self.taken.handled(std::mem::take(&mut self.len));
@@ -323,7 +323,9 @@ impl HandOver {
         }));
         if more.is_err() {
             // Only this tell fails. The next call goes on after it.
-            self.from.0.report(self.taken.failed(std::mem::take(&mut self.len), PANICKED.into()));
+            self.from
+                .core
+                .report(self.taken.failed(std::mem::take(&mut self.len), PANICKED.into()));
             self.failures.push(Failure::FAILED);
             self.passed += 1;
         }
@@ -345,7 +347,7 @@ impl HandOver {
     /// Lets other tasks run if the handler has had its turn. Not within an interceptor, which would take that for the handler's time.
     pub(super) async fn pause(&mut self) {
         if !matches!(self.scope, Scope::One(_)) && self.has_had_its_turn() {
-            self.from.0.node.note_progress();
+            self.from.core.node.note_progress();
             self.compact();
             yield_now().await;
             self.begun = Instant::now();
@@ -356,12 +358,12 @@ impl HandOver {
 impl Drop for HandOver {
     fn drop(&mut self) {
         // Tells that a fault has left behind must not be acknowledged with the next ones. After the node's end nothing is.
-        if !self.from.0.inbound.is_over()
+        if !self.from.core.inbound.is_over()
             && let Some(fault) = self.taken.fail_rest()
         {
-            self.from.0.report(fault);
+            self.from.core.report(fault);
         }
-        self.from.0.inbound.note_delivered(self.taken.run.len);
-        self.from.0.node.note_progress();
+        self.from.core.inbound.note_delivered(self.taken.run.len);
+        self.from.core.node.note_progress();
     }
 }

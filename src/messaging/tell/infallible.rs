@@ -11,8 +11,8 @@ use crate::wire::frame::{self, RemoteTellRef};
 impl Peer {
     /// Sends a tell even if the budgets are used up.
     pub(crate) fn send_over_budget(&self, tell: &RemoteTellRef<'_>) -> Result<(), SendError<()>> {
-        let pushed = self.0.lanes.push(tell, |lane, routed| lane.push_over_budget(routed, None));
-        self.0.pushed(pushed, ())
+        let pushed = self.core.lanes.push(tell, |lane, routed| lane.push_over_budget(routed, None));
+        self.core.pushed(pushed, ())
     }
 
     /// The same, with a receipt.
@@ -21,16 +21,18 @@ impl Peer {
         tell: &RemoteTellRef<'_>,
     ) -> Result<Receipt, SendError<()>> {
         let receipt = Receipt::default();
-        let pushed =
-            self.0.lanes.push(tell, |lane, routed| lane.push_over_budget(routed, Some(&receipt)));
-        self.0.pushed(pushed, ()).map(|()| receipt)
+        let pushed = self
+            .core
+            .lanes
+            .push(tell, |lane, routed| lane.push_over_budget(routed, Some(&receipt)));
+        self.core.pushed(pushed, ()).map(|()| receipt)
     }
 
     /// Counts and reports the loss of a tell that was never queued, like that of any other.
     pub(crate) fn report_unqueued(&self, tell: &RemoteTellRef<'_>, loss: Loss) {
-        let routed = self.0.lanes.route(tell);
+        let routed = self.core.lanes.route(tell);
         routed.tell_lane().count_unqueued(&loss);
-        self.0.report_later(routed.lane, loss);
+        self.core.report_later(routed.lane, loss);
     }
 }
 

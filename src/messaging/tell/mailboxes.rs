@@ -22,7 +22,7 @@ impl Peer {
         tell: &RemoteTellRef<'_>,
         trace: Option<&Arc<Trace>>,
     ) -> Result<(), SendError<()>> {
-        let (core, ticket) = (&*self.0, Ticket::of(tell));
+        let (core, ticket) = (&*self.core, Ticket::of(tell));
         let mut outboxes = core.outboxes.lock();
         if !outboxes.try_issue(ticket) {
             return self.hold(&mut outboxes, tell, trace).map_err(|refused| refusal(refused, ()));
@@ -44,7 +44,7 @@ impl Peer {
         tell: &RemoteTellRef<'_>,
     ) -> Result<(), SendError<()>> {
         wait_for_budget().await;
-        let (core, ticket, len) = (&*self.0, Ticket::of(tell), tell.encoded_len());
+        let (core, ticket, len) = (&*self.core, Ticket::of(tell), tell.encoded_len());
         let is_issued = core.outboxes.lock().try_issue(ticket);
         if !is_issued && !Box::pin(self.wait_for_window(tell, ticket)).await? {
             return Ok(());
@@ -70,7 +70,7 @@ impl Peer {
         tell: &RemoteTellRef<'_>,
         ticket: Ticket,
     ) -> Result<bool, SendError<()>> {
-        let core = &*self.0;
+        let core = &*self.core;
         let issued = pin!(async {
             loop {
                 let changed = {
@@ -106,21 +106,21 @@ impl Peer {
         trace: Option<&Arc<Trace>>,
     ) -> Result<(), Refused> {
         // Under the outboxes' lock. The driver gives up the held messages after the lanes have begun to refuse.
-        self.0.lanes[0].check_open()?;
-        self.0.outboxes.hold(outboxes, tell, trace)
+        self.core.lanes[0].check_open()?;
+        self.core.outboxes.hold(outboxes, tell, trace)
     }
 
     /// Other messages may have been held back for a ticket whose tell is not sent after all. The driver releases them.
     fn return_unused(&self, ticket: Ticket) {
-        self.0.outboxes.lock().redeem(ticket);
-        self.0.wake.notify_one();
+        self.core.outboxes.lock().redeem(ticket);
+        self.core.wake.notify_one();
     }
 
     /// Takes a message back, unless it was sent. Returns whether it did. The message is then reported as lost.
     ///
     /// A lane cannot skip a sequence number. So there, `void` turns the frame into one of the same length that the peer returns.
     pub(crate) fn withdraw(&self, trace: &Trace, void: fn(&mut [u8])) -> bool {
-        let core = &*self.0;
+        let core = &*self.core;
         let mut outboxes = core.outboxes.lock();
         let position = trace.position.lock().take();
         match position {
@@ -142,8 +142,8 @@ impl Peer {
 
     /// Takes back the messages that wait for the window of `target`, and passes them to `take`. They are not reported as lost.
     pub(crate) fn recall_held(&self, target: TargetHash, mut take: impl FnMut(&RemoteTellRef<'_>)) {
-        let held = self.0.outboxes.lock().recall(target);
-        self.0.outboxes.released.notify_waiters();
+        let held = self.core.outboxes.lock().recall(target);
+        self.core.outboxes.released.notify_waiters();
         for frames in held {
             let (mut rest, mut decoder) = (&frames[..], TellDecoder::default());
             while let Some(Ok(tell)) = next_frame(&mut rest).map(|frame| decoder.decode(frame)) {
@@ -164,7 +164,7 @@ impl Peer {
                 next_frame(&mut frame).and_then(|frame| TellDecoder::default().decode(frame).ok());
             tell.is_some_and(|tell| take(&tell))
         };
-        let lanes = &self.0.lanes;
+        let lanes = &self.core.lanes;
         // A target that is moving to another lane has its newer tells there.
         let mut order = Vec::from_iter(0..lanes.len());
         order.sort_by_cached_key(|lane| lanes.source_of(*lane).is_some());

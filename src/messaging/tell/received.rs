@@ -214,7 +214,7 @@ impl Tells {
                 unread = self.channel.recv() => unread?,
             };
             if pass.is_valid() {
-                tell.from.0.detector.upgrade().inspect(|detector| detector.note_reader());
+                tell.from.core.detector.upgrade().inspect(|detector| detector.note_reader());
                 context.inspect(|context| tell.from.context_mut().refresh(context));
                 tell.handled = Some(Handled(Some(done)));
                 return Some(tell);

@@ -41,14 +41,15 @@ impl Peer {
     pub fn tell<T: Tell>(&self, tell: T) -> Result<(), SendError<T>> {
         let parts = tell.as_tell();
         let pushed =
-            self.0.lanes.push(&parts, |lane, routed| lane.push(routed, parts.encoded_len()));
-        self.0.pushed(pushed, tell)
+            self.core.lanes.push(&parts, |lane, routed| lane.push(routed, parts.encoded_len()));
+        self.core.pushed(pushed, tell)
     }
 
     /// Like [`tell`](Self::tell), but does not hand the tell back.
     pub(crate) fn send(&self, tell: &RemoteTellRef<'_>) -> Result<(), SendError<()>> {
-        let pushed = self.0.lanes.push(tell, |lane, routed| lane.push(routed, tell.encoded_len()));
-        self.0.pushed(pushed, ())
+        let pushed =
+            self.core.lanes.push(tell, |lane, routed| lane.push(routed, tell.encoded_len()));
+        self.core.pushed(pushed, ())
     }
 
     /// Like [`tell`](Self::tell), but applies backpressure: it waits while a budget is exhausted, or while the tell's lane has
@@ -71,7 +72,7 @@ impl Peer {
     /// [`flush`](Self::flush) explains how such deadlocks are detected.
     pub async fn tell_when_ready<T: Tell>(&self, tell: T) -> Result<(), SendError<T>> {
         wait_for_budget().await;
-        if self.0.tell_if_ready(&tell.as_tell()) {
+        if self.core.tell_if_ready(&tell.as_tell()) {
             return Ok(());
         }
         // Few senders have to wait. The box keeps the future small for the others.
@@ -81,7 +82,7 @@ impl Peer {
     /// The slow path, after [`PeerCore::tell_if_ready`].
     pub(crate) async fn wait_and_tell<T: Tell>(&self, tell: T) -> Result<(), SendError<T>> {
         let parts = tell.as_tell();
-        let pinned = self.0.lanes.pin(&parts);
+        let pinned = self.core.lanes.pin(&parts);
         let sent = self.wait_and_push(&pinned.routed, &pinned.routed).await;
         drop(pinned);
         sent.map_err(|error| error.with_message(tell))
@@ -105,7 +106,7 @@ impl Peer {
         };
         // The tell is sent, so a wait here would not be cancel-safe.
         use_budget(pushed.as_ref().map_or(1, |pushed| pushed.units));
-        self.0.pushed(pushed, ())
+        self.core.pushed(pushed, ())
     }
 }
 

@@ -36,7 +36,7 @@ fn received() -> (Arc<NodeState>, Peer, Run) {
     let node = Arc::new(NodeState::new(address("a"), config, Handle::current()));
     let registry = Registry::new(&node, &Arc::default(), None, |_| {});
     let peer = Peer::new(registry.peer(&address("b")).unwrap());
-    peer.0.inbound.adopt(Instance { incarnation: Incarnation(1), session: 0 });
+    peer.core.inbound.adopt(Instance { incarnation: Incarnation(1), session: 0 });
     (node, peer, run(5))
 }
 
@@ -54,11 +54,11 @@ fn run(tells: usize) -> Run {
 
 /// The sequence number up to which each lane was handled.
 fn positions(peer: &Peer) -> Vec<(Lane, u64)> {
-    peer.0.inbound.handled().iter().map(|handled| (handled.lane, handled.next)).collect()
+    peer.core.inbound.handled().iter().map(|handled| (handled.lane, handled.next)).collect()
 }
 
 async fn hand_over(peer: &Peer, run: Run) -> HandOver {
-    let inbound = &peer.0.inbound;
+    let inbound = &peer.core.inbound;
     let epoch = inbound.fence();
     let lane = inbound.lane(epoch, LANE).unwrap();
     let taken = lane.take(epoch, 0, run).await.unwrap().unwrap();
@@ -137,12 +137,12 @@ async fn all_kinds_of_handlers_behave_the_same() {
         let handling = take(handler, hand_over(&peer, run).await);
         timeout(LIMIT, handling).await.expect("all handled");
         assert_eq!(std::mem::take(&mut *seen.lock().unwrap()), [0, 1, 2, 3, 4], "{name}");
-        let stats = peer.0.inbound.stats()[0].1;
+        let stats = peer.core.inbound.stats()[0].1;
         assert_eq!((stats.delivered_frames, stats.handler_failures), (5, 2), "{name}");
         // Each failed tell is acknowledged apart from the others, once.
         assert_eq!(positions(&peer), [1, 2, 3, 4, 5].map(|next| (LANE, next)));
         assert_eq!(positions(&peer), [(LANE, 5)]);
-        assert!(peer.0.inbound.is_settled());
+        assert!(peer.core.inbound.is_settled());
     }
 }
 
@@ -156,7 +156,7 @@ async fn a_channel_gives_the_next_tell_when_the_last_one_is_dropped() {
     for n in 0..5 {
         let tell = timeout(LIMIT, tells.recv()).await.unwrap().unwrap();
         assert_eq!(tell.payload(), [n]);
-        let stats = peer.0.inbound.stats()[0].1;
+        let stats = peer.core.inbound.stats()[0].1;
         assert_eq!((stats.delivered_frames, stats.waiting_frames), (n.into(), 5 - u64::from(n)));
         assert_eq!(positions(&peer), [(LANE, n.into())], "not handled yet");
         assert!(tells.channel_is_empty(), "the next one waits");
@@ -230,7 +230,7 @@ async fn an_error_that_panics_costs_one_tell() {
         if tell.payload()[0] == 1 { Err(Unprintable) } else { Ok(()) }
     };
     take(Handler::from_async(fails), hand_over(&peer, run).await).await;
-    let stats = peer.0.inbound.stats()[0].1;
+    let stats = peer.core.inbound.stats()[0].1;
     assert_eq!((stats.delivered_frames, stats.handler_failures), (5, 1));
 }
 
@@ -243,7 +243,7 @@ async fn tells_that_nobody_reads_from_a_channel_count_as_failed() {
     drop(timeout(LIMIT, tells.recv()).await.unwrap().expect("the first"));
     drop(tells);
     timeout(LIMIT, handling).await.unwrap().unwrap();
-    let handled = peer.0.inbound.handled().pop().unwrap();
+    let handled = peer.core.inbound.handled().pop().unwrap();
     assert_eq!((handled.next, handled.failed.frames), (5, 4));
 }
 
@@ -256,14 +256,14 @@ async fn what_a_lost_handler_leaves_behind_counts_as_failed() {
     assert!(tells.next().is_some());
     tells.handled(None);
     drop(tells);
-    let handled = peer.0.inbound.handled().pop().unwrap();
+    let handled = peer.core.inbound.handled().pop().unwrap();
     assert_eq!((handled.next, handled.failed.frames, handled.failed.bytes), (5, 4, len / 5 * 4));
 }
 
 #[tokio::test]
 async fn no_handler_is_called_after_the_end() {
     let (_node, peer, run) = received();
-    let (seen, inbound) = (Arc::new(Mutex::new(Vec::new())), Arc::clone(&peer.0));
+    let (seen, inbound) = (Arc::new(Mutex::new(Vec::new())), Arc::clone(&peer.core));
     let numbers = Arc::clone(&seen);
     let sink = move |_: &Address, tell: RemoteTellRef<'_>| {
         numbers.lock().unwrap().push(tell.payload[0]);

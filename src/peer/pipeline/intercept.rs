@@ -370,7 +370,7 @@ impl Drop for Running<'_> {
         let mut hook = Hook { future: self.hook.future.take(), ..self.hook };
         let lingering = Arc::clone(self.lingering);
         lingering.hooks.fetch_add(1, Ordering::SeqCst);
-        self.subject.peer.0.node.application.spawn(async move {
+        self.subject.peer.core.node.application.spawn(async move {
             poll_fn(|cx| hook.poll(cx)).await;
             lingering.hooks.fetch_sub(1, Ordering::SeqCst);
             lingering.ended.notify_waiters();

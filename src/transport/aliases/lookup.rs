@@ -181,10 +181,10 @@ impl Lookup {
             return Ok(address);
         }
         let peer = Peer::new(self.registry.peer(&address)?);
-        peer.0.dial_through(flow);
+        peer.core.dial_through(flow);
         let limit = self.registry.node.config.dial_timeout;
         let connected = timeout(limit, peer.connect()).await;
-        let status = peer.0.status();
+        let status = peer.core.status();
         let why = match connected {
             Ok(Err(error)) => return Err(error.into()),
             Ok(Ok(())) if status.incarnation == incarnation => {

@@ -107,7 +107,7 @@ impl<R: 'static, E: 'static> Responses<R, E> {
             if terms.attempts.fail_fast != FailFast::Always
                 && let Ok(peer) = terms.group.transport.peer_or_self(address)
             {
-                peer.0.expire_goodbye();
+                peer.core.expire_goodbye();
             }
             attempt(address).map(move |end| (n, end)).boxed()
         };

@@ -216,7 +216,7 @@ impl<E: 'static> AnyCall<'_, E> {
         let (mut random, mut drawn, mut absent) = (node.random(), Vec::new(), None);
         while drawn.len() < MAX_CANDIDATES && !left.is_empty() {
             let member = left.swap_remove((random.next_u64() % left.len() as u64) as usize);
-            match transport.peer_or_self(&member.address).map(|peer| why_unreachable(&peer.0)) {
+            match transport.peer_or_self(&member.address).map(|peer| why_unreachable(&peer.core)) {
                 Ok(None) => drawn.push(member),
                 Ok(Some(reason)) => {
                     absent = Some((CallError::Unreachable { reason, sent: false }, member));
@@ -238,7 +238,7 @@ impl<E: 'static> AnyCall<'_, E> {
         let Terms { group, attempts: Attempts { deadline, fail_fast, .. }, .. } = self.terms;
         let has_grace = |member: &Member| {
             let peer = group.transport.peer_or_self(&member.address);
-            peer.is_ok_and(|peer| peer.0.grace_end(Choice::OnlyThisPeer).is_some())
+            peer.is_ok_and(|peer| peer.core.grace_end(Choice::OnlyThisPeer).is_some())
         };
         let may_wait = *fail_fast != FailFast::Always || (group.view)().iter().any(has_grace);
         let waits = may_wait && group.node.is_running();
@@ -326,7 +326,7 @@ impl Terms {
 async fn all_unreachable(terms: &Terms, in_flight: &[(Member, Instant)]) {
     for (member, _) in in_flight {
         match terms.group.transport.peer_or_self(&member.address) {
-            Ok(peer) => drop(peer.0.unreachable(true, Choice::AnyMember).await),
+            Ok(peer) => drop(peer.core.unreachable(true, Choice::AnyMember).await),
             Err(_) => pending().await,
         }
     }

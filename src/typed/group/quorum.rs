@@ -154,7 +154,7 @@ enum Phase {
 }
 
 fn backlog(terms: &Terms, member: &Address) -> Option<Arc<Backlog>> {
-    Some(Arc::clone(&terms.group.transport.peer_or_self(member).ok()?.0.limits().backlog))
+    Some(Arc::clone(&terms.group.transport.peer_or_self(member).ok()?.core.limits().backlog))
 }
 
 /// Makes `call` when its member's full `backlog` has capacity again, or for as long as the quorum needs it.

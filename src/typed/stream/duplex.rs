@@ -123,7 +123,7 @@ impl<Q, T, R, E> Duplex<Q, T, R, E> {
                 let monitor = outflow.writer.monitor.clone();
                 let (sender, dropped) = ItemSender::of_handler(outflow, items.errors.clone());
                 let (node, handling) =
-                    (Arc::clone(&from.0.node), handler(from, request, items, sender));
+                    (Arc::clone(&from.core.node), handler(from, request, items, sender));
                 async move {
                     let last = last(&node, handling.await.map(|()| None::<()>))?;
                     if last.1.is_ok() && !dropped.ends_cleanly(monitor).await {

@@ -103,7 +103,7 @@ impl<Q, T, R, E> Upload<Q, T, R, E> {
         A: Future<Output = Result<R, E>> + Send + 'static,
     {
         super::serve(node, self.name, Cancel::AtOnce, None, move |from, request, items, _| {
-            let (node, handling) = (Arc::clone(&from.0.node), handler(from, request, items));
+            let (node, handling) = (Arc::clone(&from.core.node), handler(from, request, items));
             async move { last(&node, handling.await.map(Some)) }
         })
     }

@@ -261,7 +261,7 @@ impl<M: Serialize + Send + 'static> ActorHandle<M> {
             Err(error) => Err(actor.report_unencoded(&as_ask(&[]), error.clone())),
         };
         let peer = actor.peer.get().filter(|_| actor.local.is_none()).cloned();
-        let removed_before = peer.as_ref().and_then(|peer| peer.0.status().removed);
+        let removed_before = peer.as_ref().and_then(|peer| peer.core.status().removed);
         Ask(Box::pin(async move {
             sent?;
             let failure = async {
@@ -301,9 +301,9 @@ fn void(frame: &mut [u8]) {
 /// unreachable.
 async fn removal(peer: &Peer, removed_before: Option<Incarnation>) -> CallError {
     loop {
-        let changed = peer.0.changed.notified();
+        let changed = peer.core.changed.notified();
         {
-            let status = peer.0.status();
+            let status = peer.core.status();
             let is_removed =
                 status.removed != removed_before && status.removed == status.incarnation;
             if is_removed && let Some(reason) = status.why_unreachable() {
@@ -324,9 +324,9 @@ async fn failure(peer: &Peer, receipt: &Receipt) -> CallError {
         }
     };
     loop {
-        let changed = peer.0.changed.notified();
+        let changed = peer.core.changed.notified();
         {
-            let status = peer.0.status();
+            let status = peer.core.status();
             match status.why_unreachable() {
                 _ if status.incarnation != process => {
                     return CallError::ConnectionLost(AssociationError::Reset);
@@ -342,7 +342,7 @@ async fn failure(peer: &Peer, receipt: &Receipt) -> CallError {
 }
 
 fn timed_out(actor: &RemoteActor) -> CallError {
-    match actor.peer.get().and_then(|peer| peer.0.why_last_unreachable()) {
+    match actor.peer.get().and_then(|peer| peer.core.why_last_unreachable()) {
         Some(reason) => CallError::Unreachable { reason, sent: true },
         None => CallError::DeadlinePassed,
     }

@@ -105,7 +105,7 @@ impl Inner {
         let target = Arc::new(self.remote(&address, &target.to_string_without_address()));
         let associations = match target.local {
             Some(_) => 0,
-            None => target.peer()?.0.status().associations,
+            None => target.peer()?.core.status().associations,
         };
         self.start_monitor();
         let connection = self.connection(&address);

@@ -111,7 +111,7 @@ impl Admission {
             return Some(message);
         }
         let peer = Peer::new(node.registry().get(from)?).with_request(Values::default(), None);
-        let (incarnation, pipeline) = (peer.0.status().incarnation, &node.handlers().pipeline);
+        let (incarnation, pipeline) = (peer.core.status().incarnation, &node.handlers().pipeline);
         let now = Instant::now();
         let untried = |is_admitted| Verdict {
             is_admitted,
@@ -175,7 +175,7 @@ impl Admission {
 }
 
 fn report(peer: &Peer, is_admitted: bool) -> bool {
-    if !is_admitted && peer.0.may_log(&peer.0.log) {
+    if !is_admitted && peer.core.may_log(&peer.core.log) {
         tracing::warn!(
             peer = %peer.address(),
             "ignoring a node's membership messages: the interceptor or `ClusterBuilder::admit` refuses it"

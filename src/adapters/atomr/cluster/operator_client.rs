@@ -42,7 +42,7 @@ pub async fn operate(
     client.on_gossip(inbox).map_err(|_| NoReport::Silent)?;
     let repeat = async {
         loop {
-            client.peer(to).iter().for_each(|peer| peer.0.send_context());
+            client.peer(to).iter().for_each(|peer| peer.core.send_context());
             for request in [request.clone(), Request::Status] {
                 let pdu = envelope::wrap(client.address(), &Content::Request(request));
                 pdu.iter().for_each(|pdu| send_pdu(client, to, pdu));

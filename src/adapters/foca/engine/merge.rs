@@ -133,7 +133,7 @@ impl Engine {
         let transport = self.outlet.transport.upgrade().filter(|t| t.has_room_for(member));
         transport
             .and_then(|t| t.peer(member).ok())
-            .is_some_and(|peer| peer.0.status().why_unreachable().is_none())
+            .is_some_and(|peer| peer.core.status().why_unreachable().is_none())
     }
 
     fn end_doubt(&mut self, member: &Address) {

@@ -67,7 +67,7 @@ impl Rest {
 /// Reads a stream that the server has pushed.
 pub(crate) fn receive(mut stream: ByteStream) -> FrameReader {
     stream.reader.keep_unread();
-    let node = Arc::clone(&stream.peer().0.node);
+    let node = Arc::clone(&stream.peer().core.node);
     let (reader, _) = frames::split(stream);
     reader.zero_copy().of_subscription(&node)
 }
@@ -88,7 +88,7 @@ pub(crate) struct Expected {
 impl Awaited {
     pub(crate) fn expect(self: &Arc<Self>, server: &Peer, token: u64) -> Expected {
         let (sender, stream) = oneshot::channel();
-        self.0.insert(token, (Arc::clone(&server.0), sender));
+        self.0.insert(token, (Arc::clone(&server.core), sender));
         Expected { awaited: Arc::clone(self), token, stream }
     }
 

@@ -38,13 +38,13 @@ pub(crate) async fn serve(
     let feedback = Feedback::new(reader);
     let tally = feeds.get(&name).filter(|entry| entry.handler.is_counted).map(|entry| {
         let delays_shutdown =
-            entry.handler.is_finite.then(|| from.0.node.public().subscriptions.hold());
+            entry.handler.is_finite.then(|| from.core.node.public().subscriptions.hold());
         let (subscriber, feed, feedback) = (from.clone(), name.clone(), Arc::clone(&feedback));
         Box::new(Tally { subscriber, feed, delays_shutdown, yielded: Arc::default(), feedback })
     });
     let handle = |mut out: Box<Out>| {
         out.demand =
-            Some(Demand::new(Arc::clone(&feedback), Arc::clone(&from.0.limits().streams.feeds)));
+            Some(Demand::new(Arc::clone(&feedback), Arc::clone(&from.core.limits().streams.feeds)));
         out.yielded = tally.as_ref().map(|tally| Arc::clone(&tally.yielded));
         let run = |entry: Arc<Entry<FeedHandler>>, from| (entry.handler.handle)(from, request, out);
         let subject = (RequestKind::Feed, &*name);

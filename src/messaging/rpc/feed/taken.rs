@@ -66,7 +66,7 @@ impl Tally {
         let read = async { while poll_fn(|cx| self.feedback.lock().poll_demand(cx)).await {} };
         match self.delays_shutdown {
             Some(_) => read.await,
-            None => until_shutdown_is_due(&self.subscriber.0.node, read).await,
+            None => until_shutdown_is_due(&self.subscriber.core.node, read).await,
         }
     }
 }
@@ -76,7 +76,7 @@ impl Drop for Tally {
         let (yielded, taken) = (self.yielded.load(Relaxed), self.feedback.lock().taken);
         if taken.unwrap_or(0) < yielded {
             let (peer, feed) = (self.subscriber.address().clone(), std::mem::take(&mut self.feed));
-            self.subscriber.0.node.public().emit(Event::ItemsNotTaken {
+            self.subscriber.core.node.public().emit(Event::ItemsNotTaken {
                 peer,
                 feed,
                 yielded,

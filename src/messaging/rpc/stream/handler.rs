@@ -91,7 +91,9 @@ impl Unaccepted {
             pipeline.serve((RequestKind::ByteStream, &name), from, lookup, run, |()| Ok(()));
         match (served.await, waiting) {
             (Err(error), Some(stream)) => stream.refuse(&error),
-            (Err(CallError::Failed(error)), None) => peer.0.report(Fault::Stream { name, error }),
+            (Err(CallError::Failed(error)), None) => {
+                peer.core.report(Fault::Stream { name, error })
+            }
             _ => {}
         }
     }

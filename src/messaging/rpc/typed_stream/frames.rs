@@ -120,7 +120,7 @@ fn shut_down() -> (io::Result<Option<Run>>, Option<Buffered>) {
 }
 
 pub(crate) fn split(stream: ByteStream) -> (FrameReader, FrameWriter) {
-    let peer = Arc::clone(&stream.peer().0);
+    let peer = Arc::clone(&stream.peer().core);
     let intake = Arc::new(Intake {
         memory: Arc::clone(&peer.memory),
         runtime: peer.node.runtime.clone(),

@@ -90,7 +90,7 @@ async fn check_delivery(sent: &[(&'static str, Fate, bool)], per_piece: usize) {
     let served = || numbered().filter(|(_, (topic, ..))| *topic != "a/");
     assert_eq!(*seen.lock().unwrap(), served().map(|(n, m)| (n, m.0)).collect::<Vec<_>>());
     let handled = served().filter(|(_, m)| matches!(m.1, Fate::Handled | Fate::Waits)).count();
-    let stats = peer.0.inbound.stats()[0].1;
+    let stats = peer.core.inbound.stats()[0].1;
     assert_eq!(
         [stats.delivered_frames, stats.delivered_bytes, stats.handler_failures],
         [sent.len(), frames.concat().len(), sent.len() - handled].map(|n| n as u64),

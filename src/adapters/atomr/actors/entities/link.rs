@@ -37,12 +37,12 @@ impl Drop for Link {
 
 /// Routes hold their messages for an owner that is unreachable. If it has crashed, only those that were sent before are in doubt.
 pub(super) fn is_reachable(peer: &Peer) -> bool {
-    peer.0.status().why_unreachable().is_none()
+    peer.core.status().why_unreachable().is_none()
 }
 
 pub(super) async fn reachable(peer: &Peer) {
     loop {
-        let changed = peer.0.changed.notified();
+        let changed = peer.core.changed.notified();
         if is_reachable(peer) {
             return;
         }

@@ -89,7 +89,7 @@ impl Route {
 
     /// `None` if all messages on `link` are settled.
     fn unsettled(&self, link: &Link) -> Option<OwnedNotified> {
-        link.peer.0.outboxes.lock().unsettled(self.target)
+        link.peer.core.outboxes.lock().unsettled(self.target)
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -253,7 +253,7 @@ impl Route {
         let Some(link) = state.link.clone().filter(|link| is_gone(link)) else { return };
         if self.unsettled(&link).is_some() {
             let reason =
-                link.peer.0.status().why_unreachable().unwrap_or(AssociationError::TimedOut);
+                link.peer.core.status().why_unreachable().unwrap_or(AssociationError::TimedOut);
             for ask in state.asks.values().filter(|ask| matches!(*ask.borrow(), Progress::Sent(..)))
             {
                 ask.send_replace(Progress::Lost(CallError::Unreachable {
