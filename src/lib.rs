@@ -10,7 +10,7 @@
 //! | streaming response | [`Feed::subscribe`] | [`Feed::serve`] | in order, with backpressure |
 //! | streaming request | [`Upload::open`] | [`Upload::serve`] | in order, with backpressure |
 //! | bidirectional streaming | [`Duplex::open`] | [`Duplex::serve`] | in order, with backpressure |
-//! | one-way message | [`Topic::tell`] | [`Topic::serve`] | in order, and exactly once while both processes live |
+//! | one-way message | [`Topic::tell`] | [`Topic::serve`] | in order and never twice; a loss is reported |
 //! | heartbeat, membership state | [`GossipTopic::send`] | [`GossipTopic::serve`] | best effort; a full queue drops the oldest |
 //! | bulk data | [`Peer::open_stream`] | [`on_stream`](ClusterTransport::on_stream) | `AsyncRead` and `AsyncWrite`, with flow control |
 //!
