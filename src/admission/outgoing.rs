@@ -25,15 +25,6 @@ pub(crate) struct OutgoingCall {
     pub(crate) limit: Limit,
 }
 
-/// Why a call that was admitted has to wait again, with its request.
-pub(crate) enum Setback {
-    /// It was admitted before the handshake has shown the peer's lower `max_calls`. At the peer it would take the QUIC streams that
-    /// other tiers need.
-    LowerLimit(Box<Message>),
-    /// The peer has refused it for lack of memory.
-    NoMemory(Box<Message>),
-}
-
 impl OutgoingCall {
     /// Waits for a permit, and for capacity if the request is large. Fails if the call is shed.
     pub(crate) async fn admit(
@@ -73,49 +64,26 @@ impl OutgoingCall {
         Some(Box::new(request.message.clone()))
     }
 
-    /// Takes the request back if the peer's limit has no room for its `permit`.
-    pub(crate) fn check_limit(&mut self, permit: &Permit) -> Option<Setback> {
-        if !permit.exceeds_pool() {
-            return None;
-        }
-        Some(Setback::LowerLimit(Box::new(self.request.take()?.message)))
-    }
-
-    /// Gives `permit` up, and waits for another.
+    /// The peer has refused the `request` for lack of memory. Gives its `permit` up, and waits for another in its own `tier`.
     pub(crate) async fn admit_again(
         &mut self,
         limits: &CallLimits,
         of_name: &Arc<CallsOfName>,
         permit: Permit,
-        setback: Setback,
+        tier: Tier,
+        request: Box<Message>,
     ) -> Result<Permit, CallError> {
-        let (peer, method, tier) = (&limits.peer, &*of_name.name, self.tier);
-        let state = || limits.permits.describe(tier, Some(of_name.id));
-        let request = match setback {
-            Setback::LowerLimit(request) => {
-                drop(permit);
-                log_decision!(
-                    %peer,
-                    method,
-                    state = state(),
-                    "an outgoing call waits for the peer's lower limit"
-                );
-                self.limit = Limit::MaxCalls;
-                request
-            }
-            Setback::NoMemory(request) => {
-                permit.apply_brake();
-                log_decision!(
-                    %peer,
-                    method,
-                    state = state(),
-                    "an outgoing call waits again, because the peer has no memory for it"
-                );
-                drop(permit);
-                limits.permits.release_of_excess().await;
-                request
-            }
-        };
+        permit.apply_brake();
+        log_decision!(
+            peer = %limits.peer,
+            method = &*of_name.name,
+            state = limits.permits.describe(tier, Some(of_name.id)),
+            "an outgoing call waits again, because the peer has no memory for it"
+        );
+        drop(permit);
+        // A call that has borrowed a spare permit would otherwise pass the brake.
+        self.tier = tier;
+        limits.permits.release_of_excess().await;
         self.admit(limits, of_name, *request).await
     }
 }

@@ -46,28 +46,8 @@ pub(super) fn streams_from_peer(max_streams: u32) -> u32 {
 }
 
 /// Subscriptions take spare permits, and the rest of gRPC responses reserved ones.
-fn stream_permits(limit: u32) -> Sizes {
+pub(super) fn stream_permits(limit: u32) -> Sizes {
     Sizes::of_calls(limit, MAX_IN_FLIGHT).with_reserved(MAX_IN_FLIGHT)
-}
-
-/// The permits for streams to a peer with this `max_streams`. `None` if this node's own limit is no higher.
-///
-/// What exceeds the peer's limit waits here, because at the peer it would take the QUIC streams that other tiers need.
-pub(crate) fn lower_limit_of_peer(own_max_streams: u32, max_streams: u32) -> Option<Pool> {
-    let limit = streams_from_peer(max_streams);
-    (limit < own_max_streams).then(|| Pool::new(stream_permits(limit)))
-}
-
-/// Waits for one of [those](lower_limit_of_peer).
-pub(crate) async fn permit_of_peer(limit: &Pool, peer: &Address, tier: Tier) -> Permit {
-    let log_wait = || {
-        log_decision!(
-            %peer,
-            state = limit.describe(tier, None),
-            "an outgoing stream waits for the peer's lower limit"
-        );
-    };
-    limit.acquire_or_report(tier, log_wait).await
 }
 
 impl StreamLimits {

@@ -1,11 +1,11 @@
 //! A peer's present connection with its backend erased, for statistics, calls and byte streams.
 
-use std::sync::{Arc, Once};
+use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use crate::admission::permits::{Permit, Pool, Sizes};
-use crate::admission::streams::{lower_limit_of_peer, permit_of_peer};
+use crate::admission::lower_limits::{self, LowerLimits};
+use crate::admission::permits::{Permit, Pool};
 use crate::backend::{BackendLink, DynLink, ReceiveHalf, SendHalf, StreamMonitor, Traffic};
 use crate::config::Config;
 use crate::error::AssociationError;
@@ -22,8 +22,8 @@ pub(crate) trait DynCallerLink: Send + Sync {
 
     fn closed(&self) -> BoxFuture<'_, AssociationError>;
 
-    /// Gives `permits` the limits on calls that suit both nodes. Returns whether the peer's are lower than this node's.
-    fn limit_calls(&self, permits: &Pool) -> bool;
+    /// See [`LowerLimits::calls`].
+    fn call_limit(&self, permits: &Pool) -> Option<&Pool>;
 
     /// Opens the stream of a call, or of a batch.
     fn open_call(&self) -> BoxFuture<'_, Result<CallStream, AssociationError>>;
@@ -37,6 +37,25 @@ pub(crate) trait DynCallerLink: Send + Sync {
 }
 
 pub(crate) type CallStream = (Box<dyn SendHalf>, Box<dyn ReceiveHalf>);
+
+/// Waits for a permit of one of the peer's limits, unless `link` ends first.
+pub(crate) async fn admit(
+    link: &dyn DynCallerLink,
+    peer: &Address,
+    limit: Option<&Pool>,
+    tier: Tier,
+) -> Result<Option<Permit>, AssociationError> {
+    let Some(limit) = limit else { return Ok(None) };
+    // Boxed, to keep the future of every call small.
+    Box::pin(async {
+        tokio::select! {
+            biased;
+            permit = lower_limits::permit(limit, peer, tier) => Ok(Some(permit)),
+            reason = async { link.closed().await } => Err(reason),
+        }
+    })
+    .await
+}
 
 /// A byte stream of any backend.
 pub(crate) struct RawStream {
@@ -63,12 +82,7 @@ pub(crate) struct CallerLink<L: BackendLink> {
     link: L,
     lanes: u8,
     window: u64,
-    /// The peer's limit on streams, if it is lower than ours.
-    streams: Option<Pool>,
-    /// The limits on calls that suit both nodes.
-    call_permits: Sizes,
-    has_lower_call_limit: bool,
-    resized: Once,
+    limits: LowerLimits,
     /// Keeps the link open while a caller has this.
     user: watch::Receiver<()>,
     /// The same, but byte streams get no clone.
@@ -83,21 +97,11 @@ impl<L: BackendLink> CallerLink<L> {
         user: watch::Receiver<()>,
         caller: watch::Receiver<()>,
     ) -> Self {
-        let own = config.concurrency();
-        let theirs = hello.concurrency().unwrap_or(own);
-        let call_permits = Sizes::of_calls(
-            theirs.max_calls.min(own.max_calls),
-            theirs.spare_calls.min(own.spare_calls),
-        );
-        let own_permits = Sizes::of_calls(own.max_calls, own.spare_calls);
         Self {
             link,
             lanes: hello.lanes,
             window: hello.stream_window,
-            has_lower_call_limit: call_permits != own_permits,
-            streams: lower_limit_of_peer(own.max_streams, theirs.max_streams),
-            call_permits,
-            resized: Once::new(),
+            limits: LowerLimits::new(config, hello),
             user,
             _caller: caller,
         }
@@ -117,9 +121,8 @@ impl<L: BackendLink> DynCallerLink for CallerLink<L> {
         Box::pin(self.link.closed())
     }
 
-    fn limit_calls(&self, permits: &Pool) -> bool {
-        self.resized.call_once(|| permits.resize(self.call_permits));
-        self.has_lower_call_limit
+    fn call_limit(&self, permits: &Pool) -> Option<&Pool> {
+        self.limits.calls(permits)
     }
 
     fn open_call(&self) -> BoxFuture<'_, Result<CallStream, AssociationError>> {
@@ -135,14 +138,7 @@ impl<L: BackendLink> DynCallerLink for CallerLink<L> {
         tier: Tier,
     ) -> BoxFuture<'a, Result<Opened, AssociationError>> {
         Box::pin(async move {
-            let permit = match &self.streams {
-                None => None,
-                Some(limit) => tokio::select! {
-                    biased;
-                    permit = permit_of_peer(limit, peer, tier) => Some(permit),
-                    reason = self.closed() => return Err(reason),
-                },
-            };
+            let permit = admit(self, peer, self.limits.streams.as_ref(), tier).await?;
             let (mut out, arriving) = self.link.open_bidi().await?;
             out.set_traffic(Traffic::ByteStream);
             let raw = RawStream::new(&self.link, (out, arriving));

@@ -49,12 +49,6 @@ impl Granted {
         self.part == SPARE
     }
 
-    /// Whether the pool has shrunk since the grant, and more permits like this one are in use than it now has.
-    pub(crate) fn exceeds_pool(&self) -> bool {
-        let state = self.pool.0.lock();
-        state.used.0[self.part] > state.sizes.0[self.part]
-    }
-
     pub(crate) fn has_waited(&self) -> bool {
         self.waited.is_some()
     }

@@ -19,7 +19,7 @@ use crate::error::{AssociationError, CallError, Limit};
 use crate::messaging::rpc::messages::{parts_of, write_all};
 use crate::peer::PeerCore;
 use crate::peer::batches::{Reply, Terms, Ticket};
-use crate::peer::caller_link::{CallStream, DynCallerLink};
+use crate::peer::caller_link::{CallStream, DynCallerLink, admit};
 use crate::wire::batch::MAX_MESSAGE;
 use crate::wire::bidi::{Kind, Tier};
 use crate::wire::call::{CONTINUE, HEADER_BYTES, is_success, read_response, set_time_left};
@@ -64,6 +64,9 @@ impl Attempt {
         permit: &Permit,
     ) -> Result<Bytes, CallError> {
         (self.on_timeout, self.call.limit) = (CallError::TooMany, Limit::MaxCalls);
+        let lower_limit = link.call_limit(&peer.limits().outgoing.permits);
+        let admitted = admit(&**link, &peer.address, lower_limit, self.call.tier).await;
+        let _permit = admitted.map_err(CallError::ConnectionLost)?;
         let started = self.start(peer, link, of_name, permit).await?;
         let _timed = Timed(of_name, Instant::now());
         let response = match started {

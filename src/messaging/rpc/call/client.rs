@@ -13,7 +13,7 @@ use super::attempt::{Attempt, is_large};
 use super::exchange::Progress;
 use crate::admission::DEFAULT_TIMEOUT;
 use crate::admission::calls::CallsOfName;
-use crate::admission::outgoing::{OutgoingCall, Setback};
+use crate::admission::outgoing::OutgoingCall;
 use crate::error::{AssociationError, CallError, Limit};
 use crate::node_state::decisions::log_decision;
 use crate::payload::context::CallContext;
@@ -94,45 +94,30 @@ pub(super) async fn run(
                 attempt.on_timeout = CallError::NotConnected(None);
                 let link = unless_unreachable(pin!(peer.link(tried.as_ref())), watched, None).await;
                 let link = link.map_err(unreachable)?.map_err(|_| CallError::ShuttingDown)?;
-                let mut setback = None;
-                if link.limit_calls(&limits.permits) {
-                    setback = attempt.call.check_limit(&permit);
+                let result = unless_unreachable(
+                    pin!(attempt.send(peer, &link, of_name, &permit)),
+                    watched.map(|_| (peer, Choice::OnlyThisPeer)),
+                    Some(&|| until_sent.as_ref().is_some_and(Progress::is_sent)),
+                )
+                .await;
+                let sent = attempt.call.request.is_none();
+                let result = result.map_err(|reason| CallError::Unreachable { reason, sent })?;
+                let lacks_memory = matches!(result, Err(CallError::TooMany))
+                    && attempt.call.limit == Limit::TotalMemory;
+                if lacks_memory && let Some(request) = copy.take() {
+                    attempt.on_timeout = CallError::TooMany;
+                    let again = attempt.call.admit_again(limits, of_name, permit, tier, request);
+                    let admitted =
+                        unless_unreachable(Box::pin(again).as_mut(), watched, None).await;
+                    permit = admitted.map_err(unreachable)??;
+                    copy = attempt.call.copy_if_excess(&permit);
+                    continue;
                 }
-                let setback = if let Some(setback) = setback {
-                    // It may have borrowed a spare permit, of which the peer has fewer too.
-                    attempt.call.tier = tier;
-                    setback
-                } else {
-                    let result = unless_unreachable(
-                        pin!(attempt.send(peer, &link, of_name, &permit)),
-                        watched.map(|_| (peer, Choice::OnlyThisPeer)),
-                        Some(&|| until_sent.as_ref().is_some_and(Progress::is_sent)),
-                    )
-                    .await;
-                    let sent = attempt.call.request.is_none();
-                    let result =
-                        result.map_err(|reason| CallError::Unreachable { reason, sent })?;
-                    match (result, copy.take()) {
-                        (Err(CallError::TooMany), Some(request))
-                            if attempt.call.limit == Limit::TotalMemory =>
-                        {
-                            Setback::NoMemory(request)
-                        }
-                        // The connection has ended before the request was sent, so wait for the next one.
-                        (Err(CallError::ConnectionLost(_)), kept) if !sent => {
-                            (tried, copy) = (Some(Arc::downgrade(&link)), kept);
-                            continue;
-                        }
-                        (result, _) => return result,
-                    }
-                };
-                attempt.on_timeout = CallError::TooMany;
-                let mut again =
-                    Box::pin(attempt.call.admit_again(limits, of_name, permit, setback));
-                let admitted = unless_unreachable(again.as_mut(), watched, None).await;
-                drop(again);
-                permit = admitted.map_err(unreachable)??;
-                copy = attempt.call.copy_if_excess(&permit);
+                // If the connection ended before the request was sent, wait for the next one.
+                if sent || !matches!(result, Err(CallError::ConnectionLost(_))) {
+                    return result;
+                }
+                tried = Some(Arc::downgrade(&link));
             }
         }),
     )

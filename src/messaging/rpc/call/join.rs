@@ -39,7 +39,11 @@ pub(super) fn try_join(
         FailFast::UntilSent => peer.why_unreachable(Choice::AnyMember).is_some(),
         FailFast::Always => true,
     };
-    if !is_at_home || may_fail_fast || !peer.is_ready(&batch.link) {
+    if !is_at_home
+        || may_fail_fast
+        || !peer.is_ready(&batch.link)
+        || batch.link.call_limit(&outgoing.permits).is_some()
+    {
         return None;
     }
     let deadline = context.deadline()?;
