@@ -101,6 +101,29 @@ async fn each_stream_may_compute_for_250_ms_of_a_shutdown() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn other_work_after_a_stream_has_yielded_takes_none_of_its_250_ms() {
+    const ITEMS: Feed<(), u32> = Feed::new("items");
+    let [client, server] = in_process(Runtime::Current);
+    let (start, started) = watch::channel(());
+    ITEMS
+        .serve_with(&server, started, async |mut started, _, ()| {
+            let items = stream::iter(0..100).then(async |n| {
+                if n == 1 {
+                    tokio::spawn(async { advance(MS(300)).now_or_never() });
+                    yield_now().await;
+                }
+                n
+            });
+            Ok(async move { started.changed().map(|_| items).await }.flatten_stream())
+        })
+        .unwrap();
+    let items = ITEMS.subscribe(&client, server.address(), &()).await.unwrap();
+    start.send(()).unwrap();
+    server.shutdown(30 * SECOND).await;
+    assert_eq!(items.filter_map(async |item| item.ok()).count().await, 100);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_shutdown_delivers_the_ready_items_of_merged_channels() {
     /// The request asks for every n-th item of four channels.
     const MERGED: Feed<usize, usize> = Feed::new("merged");

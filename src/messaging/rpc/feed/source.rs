@@ -21,17 +21,18 @@ pub(super) struct Source<'a, S> {
     has_deferred_wakers: bool,
     /// What is left of the [`ALLOWANCE`]. `None` before the shutdown.
     allowance: Option<Duration>,
-    /// During the shutdown: since when the stream has been pending of its own accord.
-    paused_since: Option<Instant>,
+    /// When the shutdown began for this subscription. A stream that yields between its items never runs out, so it may do that only for
+    /// the [`ALLOWANCE`] after this.
+    shutdown_at: Option<Instant>,
 }
 
 impl<'a, S: Stream> Source<'a, S> {
     pub(super) fn new(items: Pin<&'a mut S>) -> Self {
-        Self { items, has_deferred_wakers: false, allowance: None, paused_since: None }
+        Self { items, has_deferred_wakers: false, allowance: None, shutdown_at: None }
     }
 
     pub(super) fn on_shutdown(&mut self) {
-        self.allowance = Some(ALLOWANCE);
+        (self.allowance, self.shutdown_at) = (Some(ALLOWANCE), Some(Instant::now()));
     }
 
     /// Waits for the subscriber during the shutdown. `None` if the allowance is used up first.
@@ -69,12 +70,13 @@ impl<S: Stream> Stream for Source<'_, S> {
         if allowance.is_zero() {
             return Poll::Pending;
         }
-        let asked = self.paused_since.take().unwrap_or_else(Instant::now);
+        let asked = Instant::now();
         let next = self.poll_items(cx);
         let now = Instant::now();
         self.allowance = Some(allowance.saturating_sub(now - asked));
-        if next.is_pending() && !self.has_deferred_wakers {
-            self.paused_since = Some(now);
+        let has_paused = next.is_pending() && !self.has_deferred_wakers;
+        if has_paused && self.shutdown_at.is_some_and(|at| now - at >= ALLOWANCE) {
+            self.allowance = Some(Duration::ZERO);
         }
         next
     }
