@@ -11,7 +11,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 use tokio::time::Instant;
@@ -158,7 +158,7 @@ impl Outboxes {
                 && let Some(Held { frames, count, trace, .. }) = state.remove(target, 0)
             {
                 state.issue(Ticket { target, bytes: frames_in_mailbox(count, frames.len()) });
-                let batch = Batch { frames: frames.freeze(), count };
+                let batch = Batch { frames: without_slack(frames), count };
                 let first = next_frame(&mut &batch.frames[..])
                     .and_then(|frame| TellDecoder::default().decode(frame).ok());
                 push(&first.expect("this node has encoded it"), &batch, target, trace.as_ref());
@@ -215,6 +215,14 @@ impl Outboxes {
         let bytes = chunks.iter().map(|frames| frames.len() as u64).sum();
         Some(Loss { frames, bytes, reason, cause: None, sent: 0, chunks })
     }
+}
+
+/// A lane charges only the length of its frames to the node's memory.
+fn without_slack(frames: BytesMut) -> Bytes {
+    if frames.capacity() - frames.len() > frames.len() / 8 {
+        return Bytes::copy_from_slice(&frames);
+    }
+    frames.freeze()
 }
 
 impl State {
