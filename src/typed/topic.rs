@@ -44,7 +44,7 @@ const TELLS_PER_UNIT: u32 = 3;
 ///
 /// One node sets a handler with [`serve`](Self::serve), and others send to it with [`tell`](Self::tell). The sender names each
 /// receiver; nobody subscribes. A sender's messages on one topic arrive in order, and exactly once while both processes live,
-/// even across reconnects.
+/// even across reconnects, unless an outage is longer than [`retention`](crate::ConfigBuilder::retention).
 ///
 /// Messages are encoded as CBOR, so `T` can [change in a rolling upgrade](crate::manual::guide#payloads).
 ///
