@@ -69,7 +69,7 @@ const UNIT: u64 = 2 * 1024;
 const SMALL: usize = 4 * 1024;
 
 /// If more chunks than this are sent and not acknowledged, the writer pauses after each small one, until somebody waits for a tell.
-const CROWD: usize = 256;
+const CROWD: usize = 64;
 
 /// Why a tell or gossip was not accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]

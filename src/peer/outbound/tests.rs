@@ -331,15 +331,15 @@ fn many_small_chunks_are_marked_as_crowded() {
     let lane = TellLane::new(1 << 20, budget());
     let writer = lane.attach(None);
     let mut crowded = 0;
-    for n in 0..300 {
+    for n in 0..100 {
         push(&lane, n, 8).unwrap();
         if let Next::Chunk { crowded: true, .. } = lane.take(writer.epoch) {
             crowded += 1;
         }
     }
-    assert_eq!(crowded, 300 - CROWD);
-    lane.ack(300).unwrap();
-    push(&lane, 300, 8).unwrap();
+    assert_eq!(crowded, 100 - CROWD);
+    lane.ack(100).unwrap();
+    push(&lane, 100, 8).unwrap();
     assert!(matches!(lane.take(writer.epoch), Next::Chunk { crowded: false, .. }));
 }
 
