@@ -72,7 +72,7 @@ async fn a_shutdown_soon_ends_a_feed_that_computes_its_items() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn each_stream_may_compute_for_250_ms_of_a_shutdown() {
+async fn each_stream_may_compute_for_250_ms_of_a_shutdown_beside_its_longest_poll() {
     /// The request has the number of pages, and the milliseconds that each takes. A page has ten items.
     const PAGES: Feed<(usize, u64), ()> = Feed::new("pages");
     let [client, server] = in_process(Runtime::Current);
@@ -96,7 +96,7 @@ async fn each_stream_may_compute_for_250_ms_of_a_shutdown() {
     let count = async |feed: Result<Subscription<_>, _>| {
         feed.unwrap().filter_map(async |item| item.ok()).count().await
     };
-    assert_eq!(join_all(feeds.into_iter().map(count)).await, [41, 1000, 40, 21]);
+    assert_eq!(join_all(feeds.into_iter().map(count)).await, [51, 1000, 40, 31]);
     assert_eq!(report.interrupted_subscriptions, 2);
 }
 

@@ -21,6 +21,8 @@ pub(super) struct Source<'a, S> {
     has_deferred_wakers: bool,
     /// What is left of the [`ALLOWANCE`]. `None` before the shutdown.
     allowance: Option<Duration>,
+    /// It does not count, because the host may have paused the thread in it.
+    longest_poll: Duration,
     /// When the shutdown began for this subscription. A stream that yields between its items never runs out, so it may do that only for
     /// the [`ALLOWANCE`] after this.
     shutdown_at: Option<Instant>,
@@ -28,7 +30,13 @@ pub(super) struct Source<'a, S> {
 
 impl<'a, S: Stream> Source<'a, S> {
     pub(super) fn new(items: Pin<&'a mut S>) -> Self {
-        Self { items, has_deferred_wakers: false, allowance: None, shutdown_at: None }
+        Self {
+            items,
+            has_deferred_wakers: false,
+            allowance: None,
+            longest_poll: Duration::ZERO,
+            shutdown_at: None,
+        }
     }
 
     pub(super) fn on_shutdown(&mut self) {
@@ -73,7 +81,9 @@ impl<S: Stream> Stream for Source<'_, S> {
         let asked = Instant::now();
         let next = self.poll_items(cx);
         let now = Instant::now();
-        self.allowance = Some(allowance.saturating_sub(now - asked));
+        let took = now - asked;
+        self.allowance = Some(allowance.saturating_sub(took.min(self.longest_poll)));
+        self.longest_poll = self.longest_poll.max(took);
         let has_paused = next.is_pending() && !self.has_deferred_wakers;
         if has_paused && self.shutdown_at.is_some_and(|at| now - at >= ALLOWANCE) {
             self.allowance = Some(Duration::ZERO);
