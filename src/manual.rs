@@ -32,6 +32,7 @@ pub mod tutorial {}
 /// [membership]: crate::manual#further-pages
 /// [networking]: crate::manual#further-pages
 /// [overload]: crate::manual#further-pages
+/// [partitions]: crate::manual#further-pages
 /// [settings]: crate::ConfigBuilder
 /// [troubleshooting]: crate::manual#further-pages
 /// [tutorial]: crate::manual::tutorial

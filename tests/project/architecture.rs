@@ -128,6 +128,7 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
         "messaging/tell/read.rs",
         "util/standby.rs",
         "util/tasks.rs",
+        "util/yielding.rs",
         "transport",
         "messaging/rpc/stream.rs",
         "messaging/rpc/feed/",

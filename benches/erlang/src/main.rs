@@ -41,13 +41,16 @@ Subjects: tell, when-ready, typed, erlang-tls, erlang-plain, ractor.";
 const ROUNDS: usize = 3;
 const ASKING_TIME: Duration = Duration::from_secs(2);
 
+type Figure = fn(&Figures) -> f64;
+type Show = fn(f64) -> String;
+
 /// The median of a figure, or nothing if the subject did not run or does not measure it.
-fn cell(rounds: &[Figures], figure: fn(&Figures) -> f64, show: fn(f64) -> String) -> String {
+fn cell(rounds: &[Figures], figure: Figure, show: Show) -> String {
     let values = Vec::from_iter(rounds.iter().map(figure).filter(|value| value.is_finite()));
     if values.is_empty() { String::new() } else { show(median(values)) }
 }
 
-fn ratio(own: &[Figures], base: &[Figures], figure: fn(&Figures) -> f64) -> String {
+fn ratio(own: &[Figures], base: &[Figures], figure: Figure) -> String {
     if own.is_empty() || base.is_empty() {
         return String::new();
     }
@@ -107,7 +110,7 @@ fn main() -> Result<()> {
             let of = |subject| {
                 selected.iter().position(|it| *it == subject).map_or(&[][..], |n| &rounds[n])
             };
-            let (figure, show): (fn(&Figures) -> f64, fn(f64) -> String) = match load.shape {
+            let (figure, show): (Figure, Show) = match load.shape {
                 Shape::AskBesideFlood { .. } => (|it| it.ask_p99_ms, number),
                 _ => (|it| it.per_second, grouped),
             };
