@@ -41,7 +41,7 @@ impl Integer {
 
 #[inline(always)]
 pub(super) fn utf8(text: &[u8]) -> Result<&str, Error> {
-    simdutf8::basic::from_utf8(text).map_err(|_| malformed())
+    str::from_utf8(text).map_err(|_| malformed())
 }
 
 impl<'de> Decoder<'de> {
