@@ -241,6 +241,15 @@ impl Watched {
         self.node.event(complaint).await
     }
 
+    /// Each content that cannot be used is rejected once.
+    async fn rejection(&mut self) -> String {
+        let reason = |event: &Event| match event {
+            Event::IdentityRejected { reason } => Some(reason.clone()),
+            _ => None,
+        };
+        self.node.event(reason).await
+    }
+
     async fn assert_peer_is_out(&mut self) {
         until("the disconnect", || !self.node.to(&self.peer).is_connected()).await;
         self.node.events_so_far().await;
@@ -263,15 +272,16 @@ async fn a_damaged_reload_is_reported_and_lifts_no_revocation() {
     let crl = it.ca.revoke(2).into_bytes();
     let cut = &crl[..crl.len() / 2];
     it.write_bundle(&[cut]);
-    assert!(it.complaint().await.contains("no end line"));
+    assert!(it.rejection().await.contains("no end line"));
     tokio::time::sleep(5 * PERIOD).await;
     assert!(it.watch.last_error().unwrap().to_string().contains("no end line"));
 
     it.write_bundle(&[&crl, cut]);
+    assert!(it.rejection().await.contains("no end line"));
     it.assert_peer_is_out().await;
     // The same damage as before, and the working list is gone.
     it.write_bundle(&[cut]);
-    tokio::time::sleep(5 * PERIOD).await;
+    assert!(it.rejection().await.contains("no end line"));
     it.assert_peer_is_out().await;
 
     it.write_bundle(&[]);
