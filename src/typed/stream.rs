@@ -29,48 +29,6 @@ pub use duplex::Duplex;
 pub use sender::ItemSender;
 pub use upload::{Upload, Uploading};
 
-/// The caller's methods of a declaration, under its own documentation. `$wrap` makes the `$open` stream.
-macro_rules! opening_methods {
-    (
-        $(#[$read_ahead_doc:meta])* pub const fn read_ahead;
-        $(#[$open_doc:meta])* pub fn open -> $open:ty = $wrap:expr;
-    ) => {
-        $(#[$read_ahead_doc])*
-        #[must_use]
-        pub const fn read_ahead(self, bytes: usize) -> Self {
-            Self { read_ahead: Some(bytes), ..self }
-        }
-
-        $(#[$open_doc])*
-        pub fn open(
-            self,
-            node: impl Into<crate::transport::WeakTransport>,
-            to: &crate::wire::address::Address,
-            request: &Q,
-        ) -> crate::typed::Opening<$open, E>
-        where
-            Q: Serialize,
-            E: DeserializeOwned,
-        {
-            self.open_encoded(node.into(), to, crate::typed::stream::encode_request(request))
-        }
-
-        pub(in crate::typed) fn open_encoded(
-            self,
-            node: crate::transport::WeakTransport,
-            to: &crate::wire::address::Address,
-            request: Result<bytes::Bytes, CallError>,
-        ) -> crate::typed::Opening<$open, E>
-        where
-            E: DeserializeOwned,
-        {
-            let shape = crate::typed::opening::Shape::Stream { read_ahead: self.read_ahead };
-            crate::typed::Opening::new(self.name, shape, (node, to), request, $wrap)
-        }
-    };
-}
-use opening_methods;
-
 /// The first frame of a stream.
 pub(super) fn encode_request(request: &impl Serialize) -> Result<Bytes, CallError> {
     encode_value(Kind::Subscribe, request)

@@ -3,16 +3,17 @@
 use std::marker::PhantomData;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Cancel, ItemSender, last, opening_methods};
+use super::{Cancel, ItemSender, last};
 use crate::error::{CallError, HandlerExists};
 use crate::peer::Peer;
-use crate::transport::ClusterTransport;
-use crate::typed::opening::Opened;
-use crate::typed::receiver::Errors;
-use crate::typed::{ItemReceiver, declaration};
+use crate::transport::{ClusterTransport, WeakTransport};
+use crate::typed::opening::Shape;
+use crate::typed::{ItemReceiver, Opening, declaration};
+use crate::wire::address::Address;
 
 /// Declares a bidirectional streaming RPC. After a request of the type `Q`, the caller sends items `T` and the handler sends
 /// items `R`. Either side may end its items with the application's error `E`.
@@ -64,26 +65,49 @@ declaration!(Duplex<Q, T, R, E> is TypedStream, read_ahead: None);
 
 type Halves<T, R, E> = (ItemSender<T, E>, ItemReceiver<R, E>);
 
-fn halves<T, R, E>(opened: Opened, errors: Errors<E>) -> Halves<T, R, E> {
-    let sender = ItemSender::new(opened.outflow, errors.clone());
-    (sender, ItemReceiver::new(opened.inflow, errors))
-}
-
 impl<Q, T, R, E> Duplex<Q, T, R, E> {
-    opening_methods! {
-        /// Limits how far the sender gets ahead of a slow reader, in bytes of encoded items. By default that is 4 MiB, or more if the path
-        /// needs it.
-        ///
-        /// Each side's declaration decides for the items that this side sends.
-        /// The stream's rate is at most `bytes` per RTT. The buffers of both nodes may together hold twice `bytes`, 32 KiB and two further
-        /// items.
-        pub const fn read_ahead;
+    /// Limits how far the sender gets ahead of a slow reader, in bytes of encoded items. By default that is 4 MiB, or more if the path
+    /// needs it.
+    ///
+    /// Each side's declaration decides for the items that this side sends.
+    /// The stream's rate is at most `bytes` per RTT. The buffers of both nodes may together hold twice `bytes`, 32 KiB and two further
+    /// items.
+    #[must_use]
+    pub const fn read_ahead(self, bytes: usize) -> Self {
+        Self { read_ahead: Some(bytes), ..self }
+    }
 
-        /// Opens a stream to the node at `to`, which may be this node itself. Await the result to get the sender of your items and
-        /// the receiver of the handler's items.
-        ///
-        /// By default, opening may take 10 s and the stream itself has no deadline. [`Opening::within`](crate::Opening::within) sets a deadline for both.
-        pub fn open -> Halves<T, R, E> = halves;
+    /// Opens a stream to the node at `to`, which may be this node itself. Await the result to get the sender of your items and
+    /// the receiver of the handler's items.
+    ///
+    /// By default, opening may take 10 s and the stream itself has no deadline. [`Opening::within`] sets a deadline for both.
+    pub fn open(
+        self,
+        node: impl Into<WeakTransport>,
+        to: &Address,
+        request: &Q,
+    ) -> Opening<Halves<T, R, E>, E>
+    where
+        Q: Serialize,
+        E: DeserializeOwned,
+    {
+        self.open_encoded(node.into(), to, super::encode_request(request))
+    }
+
+    pub(in crate::typed) fn open_encoded(
+        self,
+        node: WeakTransport,
+        to: &Address,
+        request: Result<Bytes, CallError>,
+    ) -> Opening<Halves<T, R, E>, E>
+    where
+        E: DeserializeOwned,
+    {
+        let shape = Shape::Stream { read_ahead: self.read_ahead };
+        Opening::new(self.name, shape, (node, to), request, |opened, errors| {
+            let sender = ItemSender::new(opened.outflow, errors.clone());
+            (sender, ItemReceiver::new(opened.inflow, errors))
+        })
     }
 
     /// Sets the handler on `node`. The handler gets the caller, the request, a receiver of the caller's items and a sender for

@@ -9,16 +9,17 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Cancel, encode_error, last, opening_methods};
+use super::{Cancel, encode_error, last};
 use crate::error::{CallError, HandlerExists};
 use crate::payload::cbor;
 use crate::peer::Peer;
-use crate::transport::ClusterTransport;
+use crate::transport::{ClusterTransport, WeakTransport};
 use crate::typed::ending::Ending;
-use crate::typed::opening::Opened;
+use crate::typed::opening::Shape;
 use crate::typed::outflow::Outflow;
 use crate::typed::receiver::{Errors, Inflow};
-use crate::typed::{ItemReceiver, MethodError, declaration};
+use crate::typed::{ItemReceiver, MethodError, Opening, declaration};
+use crate::wire::address::Address;
 
 /// Declares a client-streaming RPC. The caller sends a request of the type `Q`, followed by any number of items `T`. The
 /// handler responds with one `R`, or with the application's error `E`.
@@ -66,20 +67,48 @@ pub struct Upload<Q, T, R, E = String> {
 declaration!(Upload<Q, T, R, E> is TypedStream, read_ahead: None);
 
 impl<Q, T, R, E> Upload<Q, T, R, E> {
-    opening_methods! {
-        /// Limits how far the sender gets ahead of a slow reader, in bytes of encoded items. By default that is 4 MiB, or more if the path
-        /// needs it.
-        ///
-        /// The caller's declaration decides. A small value makes `send` follow the handler's pace, so that `finish` waits less.
-        /// The stream's rate is at most `bytes` per RTT. The buffers of both nodes may together hold twice `bytes`, 32 KiB and two further
-        /// items.
-        pub const fn read_ahead;
+    /// Limits how far the sender gets ahead of a slow reader, in bytes of encoded items. By default that is 4 MiB, or more if the path
+    /// needs it.
+    ///
+    /// The caller's declaration decides. A small value makes `send` follow the handler's pace, so that `finish` waits less.
+    /// The stream's rate is at most `bytes` per RTT. The buffers of both nodes may together hold twice `bytes`, 32 KiB and two further
+    /// items.
+    #[must_use]
+    pub const fn read_ahead(self, bytes: usize) -> Self {
+        Self { read_ahead: Some(bytes), ..self }
+    }
 
-        /// Starts an upload to the node at `to`, which may be this node itself. Await the result, [`send`](Uploading::send) the
-        /// items, and call [`finish`](Uploading::finish) to get the response.
-        ///
-        /// By default, opening may take 10 s and the upload itself has no deadline. [`Opening::within`](crate::Opening::within) sets a deadline for both.
-        pub fn open -> Uploading<T, R, E> = Uploading::new;
+    /// Starts an upload to the node at `to`, which may be this node itself. Await the result, [`send`](Uploading::send) the
+    /// items, and call [`finish`](Uploading::finish) to get the response.
+    ///
+    /// By default, opening may take 10 s and the upload itself has no deadline. [`Opening::within`] sets a deadline for both.
+    pub fn open(
+        self,
+        node: impl Into<WeakTransport>,
+        to: &Address,
+        request: &Q,
+    ) -> Opening<Uploading<T, R, E>, E>
+    where
+        Q: Serialize,
+        E: DeserializeOwned,
+    {
+        self.open_encoded(node.into(), to, super::encode_request(request))
+    }
+
+    pub(in crate::typed) fn open_encoded(
+        self,
+        node: WeakTransport,
+        to: &Address,
+        request: Result<Bytes, CallError>,
+    ) -> Opening<Uploading<T, R, E>, E>
+    where
+        E: DeserializeOwned,
+    {
+        let shape = Shape::Stream { read_ahead: self.read_ahead };
+        Opening::new(self.name, shape, (node, to), request, |opened, errors| {
+            let response = Response { inflow: opened.inflow, item: None, end: None };
+            Uploading { outflow: opened.outflow, response, errors, types: PhantomData }
+        })
     }
 
     /// Sets the handler on `node`. The handler gets the caller, the request and a receiver of the items, and returns the
@@ -169,11 +198,6 @@ impl Response {
 }
 
 impl<T, R, E> Uploading<T, R, E> {
-    fn new(opened: Opened, errors: Errors<E>) -> Self {
-        let response = Response { inflow: opened.inflow, item: None, end: None };
-        Self { outflow: opened.outflow, response, errors, types: PhantomData }
-    }
-
     pub(in crate::typed) fn inflow(&mut self) -> &mut Inflow {
         &mut self.response.inflow
     }
