@@ -64,24 +64,15 @@
 //! Numeric IPv6 addresses do not work with atomr's daemons. They read the sender's address of every gossip message
 //! with atomr's `Address::parse`, which cannot read them. Advertise a host name that resolves to IPv6.
 
-use std::collections::HashMap;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::sync::Arc;
 
-use atomr_cluster::{ClusterDaemonHandle, GossipPdu, GossipTransport, Member, MemberStatus};
+use atomr_cluster::{GossipPdu, GossipTransport};
 use atomr_core::actor::Address as AtomrAddress;
-use tokio::task::JoinHandle;
-use tokio::task::coop;
-use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::{PeerError, SendError};
 use crate::messaging::sink::TellSink;
-use crate::peer::Peer;
-use crate::telemetry::stats::{PeerState, PeerStats};
 use crate::transport::{ClusterTransport, no_peer};
-use crate::util::tasks::Pulse;
 use crate::util::text::escape;
 use crate::wire::address::{Address, AddressError, SCHEME};
 use crate::wire::frame::{RemoteTell, RemoteTellRef};
@@ -89,6 +80,8 @@ use crate::wire::frame::{RemoteTell, RemoteTellRef};
 mod actors;
 pub(crate) mod cluster;
 pub(super) mod filter;
+mod joining;
+mod lost_members;
 mod notices;
 mod placement;
 #[cfg(test)]
@@ -100,6 +93,8 @@ pub use actors::{
     ReplyTo, SelectionError, StartFailure, Watchable, remote_sender,
 };
 pub use cluster::{Cluster, ClusterBuilder, LeaveError, NotJoined, Removal, StartError};
+pub use joining::{JoinError, join_through};
+pub use lost_members::down_lost_members;
 
 impl From<&Address> for AtomrAddress {
     fn from(address: &Address) -> Self {
@@ -233,244 +228,4 @@ pub enum SendRemoteError {
     /// The transport did not accept the tell.
     #[error(transparent)]
     Send(Box<SendError<RemoteTell>>),
-}
-
-/// Makes `daemon` a member of the cluster that `seed` belongs to.
-///
-/// The daemon first joins its own address, with `roles`, so do not call `daemon.join` too. Then this function tells
-/// the seed about the node, and asks it for the members that it knows. It returns once gossip has flowed both ways, or
-/// fails after `within`. The other members learn about the node by gossip. The first node of a cluster has no seed and
-/// only joins itself: `daemon.join(Member::new(own_address, vec![]))`.
-///
-/// `seed` must be the member's current address. A node that was upgraded to QUIC can still be reached at its old address, but
-/// it responds under the new one, so this function would time out.
-///
-/// Calling `daemon.join` with the seed's address is not enough, over any transport. A daemon advances its own vector clock in
-/// every round. So a seed that does not know this node sees two concurrent clocks, responds with its own members, and usually
-/// never asks for this node's. This function therefore pushes this node's entry to the seed.
-///
-/// It does not add the seed to this node's members, because such an entry would say `Joining` and have no roles. The next round
-/// of gossip would spread that entry, and overwrite what the other nodes know about the seed.
-///
-/// # Errors
-/// [`JoinError`]. After any error but [`Own`](JoinError::Own), another call may succeed. Cancel-safe.
-pub async fn join_through(
-    transport: &impl GossipTransport,
-    daemon: &ClusterDaemonHandle,
-    roles: Vec<String>,
-    seed: &AtomrAddress,
-    within: Duration,
-) -> Result<(), JoinError> {
-    coop::consume_budget().await;
-    let own = daemon.address().clone();
-    if *seed == own {
-        return Err(JoinError::Own { address: own });
-    }
-    let was_up = AtomicBool::new(false);
-    let refusals =
-        || daemon.snapshot().version.versions.get(&notices::refusal_key(seed, &own)).copied();
-    let refused_before = refusals();
-    daemon.join(Member::new(own.clone(), roles.clone()));
-    // A round marks it `Up`. Until then, a member that still gossips to this port would learn the entry as `Joining`, and send it back.
-    daemon.tick();
-    let (name, from) = (seed.to_string(), own.to_string());
-    let heard = || daemon.snapshot().version.versions.get(&name).copied();
-    // atomr's merge keeps the entry that arrives last. So never send one that says `Joining`: it could replace
-    // `Up`.
-    let up = |member: &Member| member.address == own && member.status == MemberStatus::Up;
-    let introductions = async {
-        let mut last = None;
-        // Send the entry twice. The first may be displaced by newer gossip, or be lost if both nodes dialled at
-        // once and its connection is the one that is closed. The second follows an answer of the seed's, so it
-        // has a connection that works.
-        for _ in 0..2 {
-            let entry = loop {
-                if let Some(entry) = daemon.snapshot().state.members.into_iter().find(up) {
-                    break entry;
-                }
-                sleep(Duration::from_millis(1)).await;
-            };
-            was_up.store(true, Ordering::Relaxed);
-            // Gossip may have brought back the entry of this address's previous process, which had other roles.
-            let envelope = notices::introduction(&own, Member { roles: roles.clone(), ..entry });
-            daemon.apply_gossip(envelope.clone());
-            GossipTransport::send(transport, seed, envelope);
-            let mut asked: Option<Instant> = None;
-            while heard() <= last {
-                if refusals() > refused_before {
-                    return Err(JoinError::Refused { seed: seed.clone() });
-                }
-                if asked.is_none_or(|at| at.elapsed() >= ASK_AGAIN) {
-                    let version = daemon.snapshot().version;
-                    let status = GossipPdu::Status { from: from.clone(), version };
-                    GossipTransport::send(transport, seed, status);
-                    asked = Some(Instant::now());
-                }
-                sleep(Duration::from_millis(1)).await;
-            }
-            last = heard();
-        }
-        Ok(())
-    };
-    timeout(within, introductions).await.map_err(|_| match was_up.load(Ordering::Relaxed) {
-        true => JoinError::SeedSilent { seed: seed.clone(), within },
-        false => JoinError::NotUp { within },
-    })?
-}
-
-/// How long to wait for the seed's answer before asking again.
-const ASK_AGAIN: Duration = Duration::from_millis(250);
-
-/// Why [`join_through`] did not bring a node into the cluster.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum JoinError {
-    /// The seed's address is this node's own. Nothing was done.
-    #[error("{address} is this node's own address: join through another node")]
-    #[non_exhaustive]
-    Own {
-        /// The address.
-        address: AtomrAddress,
-    },
-    /// This node's own daemon did not mark the node as `Up`. The daemon has ended, or it has downed this address.
-    #[error("the local daemon did not mark this node Up within {within:?}")]
-    #[non_exhaustive]
-    NotUp {
-        /// How long the call waited.
-        within: Duration,
-    },
-    /// The seed runs a [`Cluster`], which has no daemons as members.
-    #[error(
-        "seed {seed} refuses this node: it runs `atomr::Cluster`, which atomr's daemon cannot join"
-    )]
-    #[non_exhaustive]
-    Refused {
-        /// The seed.
-        seed: AtomrAddress,
-    },
-    /// No gossip from the seed arrived in time.
-    #[error("no gossip from seed {seed} within {within:?}")]
-    #[non_exhaustive]
-    SeedSilent {
-        /// The seed.
-        seed: AtomrAddress,
-        /// How long the call waited.
-        within: Duration,
-    },
-}
-
-/// Starts a task that downs each member of `daemon` that this node has been unable to reach for the duration `after`.
-///
-/// An atomr daemon does not notice dead nodes: a killed member stays `Up` until somebody calls `down`. This task
-/// calls it. It also [quarantines](crate::Peer::quarantine) the lost process: if that process is still alive, it
-/// is refused until it is restarted.
-///
-/// The time counts from the end of the member's last association, or from the first dial if there was no association.
-///
-/// Gossip from another node can bring a downed member back. If that happens within 5 s, the task downs the member again at
-/// once. If it happens later, the task waits for `after` again, because the node may have restarted.
-///
-/// The task downs members only while this node reaches more than half of all members, so only one side of a partition does. In a
-/// cluster of two, nobody is downed: use a [`Cluster`] there. Choose `after` well above both the idle timeout and the time that a restart takes.
-///
-/// The task ends with the daemon, with the transport, or when you abort the handle. Call within a tokio runtime.
-pub fn down_lost_members(
-    transport: &ClusterTransport,
-    daemon: &Arc<ClusterDaemonHandle>,
-    after: Duration,
-) -> JoinHandle<()> {
-    let daemon = Arc::downgrade(daemon);
-    tokio::spawn(watch(transport.downgrade(), daemon, after))
-}
-
-async fn watch(
-    transport: crate::transport::WeakTransport,
-    daemon: Weak<ClusterDaemonHandle>,
-    after: Duration,
-) {
-    let period = (after / 4).clamp(Duration::from_millis(20), Duration::from_secs(1));
-    let mut lost: HashMap<AtomrAddress, Lost> = HashMap::new();
-    let mut pulse = Pulse::new();
-    loop {
-        let settling = |lost: &Lost| lost.down.is_some_and(|at| at.elapsed() < SETTLING);
-        sleep(if lost.values().any(settling) { RETRY_INTERVAL } else { period }).await;
-        let (Some(transport), Some(daemon)) = (transport.upgrade(), daemon.upgrade()) else {
-            return;
-        };
-        let gap = pulse.beat(period);
-        lost.values_mut().for_each(|lost| lost.since += gap);
-        let alive = |member: &Member| {
-            use MemberStatus::{Leaving, Up, WeaklyUp};
-            matches!(member.status, Up | WeaklyUp | Leaving)
-        };
-        let members = daemon.snapshot().state.members.into_iter().filter(alive);
-        let members: Vec<_> = members.map(|member| member.address).collect();
-        for (member, lost) in &mut lost {
-            if !members.contains(member) {
-                lost.down.get_or_insert_with(Instant::now);
-            }
-        }
-        // A member that is down stays here for a moment, because gossip may bring it back.
-        lost.retain(|member, lost| {
-            lost_member(&transport, member).is_some() && (lost.down.is_none() || settling(lost))
-        });
-        let unreachable = members.iter().filter(|it| lost_member(&transport, it).is_some()).count();
-        let has_majority = 2 * unreachable < members.len();
-        for member in members {
-            let Some(peer) = lost_member(&transport, &member) else { continue };
-            let handle = || transport.peer(&peer.address).ok();
-            let new = || Lost { _peer: handle(), since: Instant::now(), down: None };
-            let lost = lost.entry(member.clone()).or_insert_with(new);
-            if !has_majority {
-                // When a partition heals, the links do not all return at once.
-                lost.since = Instant::now();
-            }
-            if lost.since.elapsed() < after || !has_majority {
-                continue;
-            }
-            if lost.down.is_none() {
-                tracing::warn!(%member, "unreachable for {after:?}: marking it down");
-            }
-            lost.down = Some(Instant::now());
-            // Name the lost process's incarnation: the node may have restarted already, and must not be refused.
-            if let (Some(life), Ok(peer)) = (peer.incarnation, transport.peer(&peer.address)) {
-                peer.quarantine(life);
-            }
-            daemon.down(member);
-        }
-    }
-}
-
-/// The period of the checks after a member was downed. It is much shorter than a gossip interval, so a member that
-/// gossip brings back is usually downed again before the next round spreads it.
-const RETRY_INTERVAL: Duration = Duration::from_millis(5);
-
-/// How long after a downing the checks come that often.
-const SETTLING: Duration = Duration::from_secs(5);
-
-/// A node that cannot be reached.
-struct Lost {
-    since: Instant,
-    /// The transport does not forget a peer while somebody holds it.
-    _peer: Option<Peer>,
-    /// When the member was first seen to be down, or last downed here.
-    down: Option<Instant>,
-}
-
-fn lost_member(transport: &ClusterTransport, member: &AtomrAddress) -> Option<PeerStats> {
-    lost_peer(transport, &Address::try_from(member).ok()?)
-}
-
-/// Returns the peer's statistics if this node cannot reach it. A peer whose connection was closed as idle is
-/// not lost. A lost peer stays lost even when nobody sends to it and it is no longer dialled.
-fn lost_peer(transport: &ClusterTransport, address: &Address) -> Option<PeerStats> {
-    transport.peer_stats(address).filter(|peer| match peer.state {
-        PeerState::Connected => false,
-        PeerState::Connecting => true,
-        // A quarantined peer is not dialled, so it may have no error.
-        PeerState::Idle => {
-            peer.quarantined.is_some()
-                || !matches!(peer.last_error, None | Some(crate::error::AssociationError::Idle))
-        }
-    })
 }

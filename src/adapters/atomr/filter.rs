@@ -21,11 +21,12 @@ use atomr_core::actor::Address as AtomrAddress;
 use futures_util::FutureExt;
 use tokio::task::unconstrained;
 
+use super::lost_members::lost_member;
 use super::notices::{
     introduction, is_departing, is_introduction, name_incarnation, notice, own_entry,
     take_incarnations,
 };
-use super::{lost_member, send_unfiltered};
+use super::send_unfiltered;
 use crate::messaging::sink::{GossipInbox, GossipReceiver, Handover};
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::util::sync::Mutex;

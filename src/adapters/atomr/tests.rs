@@ -33,7 +33,7 @@ fn numeric_ipv6_converts_but_atomr_cannot_read_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_member_that_leaves_before_it_is_listed_has_its_incarnation_named() {
-    use atomr_cluster::MembershipState;
+    use atomr_cluster::{Member, MemberStatus, MembershipState};
 
     use crate::{Config, InProcessNetwork, gossip_inbox};
 

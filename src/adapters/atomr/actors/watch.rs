@@ -8,7 +8,7 @@ use atomr_core::actor::{ActorPath, ActorRef, UntypedActorRef};
 use tokio::time::Instant;
 
 use super::{Inner, RemoteActor, SelectionError, UNWATCH, WATCH};
-use crate::adapters::atomr::lost_peer;
+use crate::adapters::atomr::lost_members::lost_peer;
 use crate::error::AssociationError;
 use crate::telemetry::event::{Event, LostReason};
 use crate::telemetry::stats::PeerState;
