@@ -8,7 +8,7 @@
 //! * The endpoint's receive buffer, up to 256 handshakes of 96 KiB, and packets that the node has not processed yet.
 //! * The buffers of large messages that are kept for reuse: a 16th of the total, and at most 32 MiB.
 //! * Raw gossip that waits for a full inbox beside a gossip topic: `gossip_budget` from each peer, or one larger message.
-//! * A buffer of up to 160 KiB in each thread that sends messages of topics.
+//! * A buffer of up to 160 KiB in each thread that sends messages of topics or actors.
 //! * Up to 16 384 interceptors that have outlived their requests.
 //!
 //! A hostile peer can exceed its share. It can ignore its credit until it holds the total, leave gaps in its streams behind
