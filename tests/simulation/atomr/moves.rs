@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cluster_quic::SendError;
 use cluster_quic::atomr::{Entities, EntityKind, EntityRef};
 use cluster_quic::simulation::Link;
+use cluster_quic::{CallError, SendError};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -99,6 +99,19 @@ fn joins_leaves_and_shutdowns_lose_nothing() {
             assert_eq!(ledger.messages.iter().find(is_lost).map(|fate| format!("{fate:?}")), None);
             assert!(ledger.lives.iter().all(|life| life.has_run_hook || life.instance.is_some()));
         });
+    });
+}
+
+#[test]
+fn an_ask_that_waits_behind_a_backlog_in_a_move_does_not_blame_the_connection() {
+    repeat("an_ask_that_waits_behind_a_backlog", 2, async |seed| {
+        let (world, all) = bank(seed, 3).await;
+        let busy = owned_by(&all[0], 1).await.remove(0);
+        (0..200).for_each(|_| busy.tell(Job::new(0, 100 * MS)));
+        world[2].cluster().leave().await.unwrap();
+        sleep(secs(1)).await;
+        let job = |reply| Job { reply: Some(reply), ..Job::new(0, Duration::ZERO) };
+        assert_eq!(busy.ask(job, secs(2)).await, Err(CallError::Expired));
     });
 }
 

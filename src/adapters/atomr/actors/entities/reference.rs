@@ -195,7 +195,8 @@ impl<M: Serialize + Send + 'static> EntityRef<M> {
     /// |---|---|
     /// | [`Refused`](CallError::Refused) | The entity cannot start, or an interceptor has refused the message. |
     /// | [`Unreachable`](CallError::Unreachable) | The owner has got the message, and has then lost its entities. |
-    /// | [`NotConnected`](CallError::NotConnected), [`Expired`](CallError::Expired) | The entity has had no reachable owner in time. |
+    /// | [`NotConnected`](CallError::NotConnected) | The entity has had no reachable owner in time. |
+    /// | [`Expired`](CallError::Expired) | The message has not left this node in time, for example because it has waited behind earlier ones. |
     /// | [`ShuttingDown`](CallError::ShuttingDown) | This node is no member any more, and knows no owner. |
     pub fn ask<R>(&self, message: impl FnOnce(ReplyTo<R>) -> M, timeout: Duration) -> Ask<R>
     where
@@ -226,8 +227,9 @@ impl<M: Serialize + Send + 'static> EntityRef<M> {
                 _ = actors.node.closing() => return Err(CallError::ConnectionLost(AssociationError::ShuttingDown)),
                 () = sleep_until(deadline) => {}
             }
-            let _locked = route.lock();
+            let state = route.lock();
             Err(match &*progress.borrow() {
+                Progress::Held if state.has_reachable_owner() => CallError::Expired,
                 Progress::Held => CallError::NotConnected(None),
                 Progress::Sent(peer, trace) if peer.withdraw(trace, tag::void) => {
                     CallError::Expired

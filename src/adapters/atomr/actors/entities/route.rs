@@ -419,6 +419,11 @@ impl Route {
 }
 
 impl State {
+    /// Whether held messages wait behind earlier ones, and not for an owner.
+    pub(super) fn has_reachable_owner(&self) -> bool {
+        self.link.as_ref().is_some_and(|link| is_reachable(&link.peer))
+    }
+
     pub(super) fn is_open(&self, link: &Arc<Link>) -> bool {
         !self.has_task
             && !self.is_closing
