@@ -51,7 +51,8 @@ use crate::wire::bidi::Tier;
 /// [shutdown report](crate::ShutdownReport::interrupted_subscriptions) counts the subscription as interrupted.
 /// To make a shutdown wait for the end of the stream, declare the feed [`finite`](Self::finite).
 ///
-/// The 250 ms count only the time that this subscription's stream and subscriber take, and not the server's other work. The stream's
+/// The 250 ms count the time that this subscription waits for its stream, its subscriber or the link, and not the server's other work. So on a
+/// slow, long or crowded link, the subscriber can get the error before the last ready item. The stream's
 /// longest poll is free too, because the host may have paused the thread. So each stream that computes its items can add 250 ms and one item's
 /// time to a shutdown, up to its deadline. A stream that has just skipped many items of a channel may look
 /// empty too early, so the server waits the 250 ms for it too.

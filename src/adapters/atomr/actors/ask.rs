@@ -227,7 +227,8 @@ impl<M: Serialize + Send + 'static> ActorHandle<M> {
     /// actor. The node's tells must go to its [`RemoteActors`](super::RemoteActors), as they do in a [`Cluster`](crate::atomr::Cluster).
     ///
     /// The message is sent before this returns, so it keeps its order among the caller's tells to the actor. If the future fails
-    /// while the message still waits on this node, the message is withdrawn, and reported as lost.
+    /// while the message still waits on this node, the message is withdrawn, and reported as lost. Its dead letter has the reason
+    /// `Expired`, or `HandlerFailed` if the actor's node has returned it unread.
     ///
     /// # Errors
     /// The future fails at once in the first five cases, and otherwise after `timeout`. [`CallError::is_unhandled`] says whether
