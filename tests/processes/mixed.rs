@@ -158,7 +158,7 @@ fn calls_nest_back_and_forth() {
 
 #[test]
 #[ignore = "run by .ci/mixed-versions"]
-fn raw_calls_and_typed_tells_are_refused_and_never_misread() {
+fn raw_calls_and_typed_tells_work() {
     in_each_mix_over("udp", |sender, _| sender.run("raw-values"));
 }
 

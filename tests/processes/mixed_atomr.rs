@@ -11,7 +11,7 @@ use super::{OLD, ReleaseProcess, in_each_mix_over};
 
 #[test]
 #[ignore = "run by .ci/mixed-versions"]
-fn messages_to_actors_are_reported_lost_and_never_misread() {
+fn messages_to_actors_are_handled() {
     in_each_mix_over("actors", |sender, receiver| {
         receiver.run("spawn actor");
         sender.run("tell actor");

@@ -8,7 +8,7 @@ use atomr_cluster::{ClusterEventBus, DaemonConfig, Member, MemberStatus, spawn_d
 use atomr_core::actor::ActorPath;
 use atomr_core::prelude::{Actor, ActorRef, ActorSystem, Context, Props, async_trait};
 use cluster_quic::atomr::{RemoteActors, join_through};
-use cluster_quic::{ClusterTransport, ConfigBuilder, FlushError, Peer};
+use cluster_quic::{ClusterTransport, ConfigBuilder, Peer};
 use tokio::sync::oneshot;
 
 use super::DEADLINE;
@@ -20,15 +20,14 @@ pub(super) fn configure(config: ConfigBuilder) -> ConfigBuilder {
     config.idle_timeout(Duration::from_secs(3)).keep_alive(Duration::from_millis(500))
 }
 
-/// No message of the other release may reach it.
-struct Unreached;
+struct Sink;
 
 #[async_trait]
-impl Actor for Unreached {
+impl Actor for Sink {
     type Msg = Request;
 
     async fn handle(&mut self, _: &mut Context<Self>, request: Request) {
-        panic!("{request:?} was misread");
+        assert!(request.iter().all(|byte| *byte == 1), "{request:?} was misread");
     }
 }
 
@@ -61,7 +60,7 @@ fn commands(node: &ClusterTransport) -> (Peer, impl Iterator<Item = String>) {
     (peer, lines)
 }
 
-/// A command may name an [`Unreached`]. `spawn` and `stop` mean one of this node, and the other commands one of the peer.
+/// A command may name a [`Sink`]. `spawn` and `stop` mean one of this node, and the other commands one of the peer.
 pub(super) async fn run_actors(node: &ClusterTransport) {
     let system = ActorSystem::create(node.address().system(), Default::default()).await.unwrap();
     let actors = RemoteActors::new(&system, node);
@@ -83,7 +82,7 @@ pub(super) async fn run_actors(node: &ClusterTransport) {
             "dial" => peer.connect().await.unwrap(),
             "disconnect" => peer.disconnect(),
             "spawn" => {
-                let actor = system.actor_of(Props::create(|| Unreached), name).unwrap();
+                let actor = system.actor_of(Props::create(|| Sink), name).unwrap();
                 actors.expose_actor(actor.clone());
                 spawned.insert(name.to_owned(), actor);
             }
@@ -97,8 +96,7 @@ pub(super) async fn run_actors(node: &ClusterTransport) {
             }
             "tell" => {
                 (0..600).for_each(|len| remote().tell(vec![1; len]));
-                let error = peer.flush().await.unwrap_err();
-                assert_eq!(error, FlushError::Lost { frames: 600 });
+                peer.flush().await.unwrap();
             }
             "shutdown" => assert!(node.shutdown(DEADLINE).await.is_clean()),
             _ => panic!("unknown command {command}"),

@@ -12,9 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_quic::{
-    ByteStream, CallError, ClusterTransport, Config, DevCa, Peer, Received, RemoteTell,
-};
+use cluster_quic::{ByteStream, ClusterTransport, Config, DevCa, Peer, Received, RemoteTell};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -128,7 +126,7 @@ fn serve(node: &ClusterTransport, state: &'static State) {
     let on_tell = move |tell: Received| async move {
         state.stalled.subscribe().wait_for(|stalled| !stalled).await.unwrap();
         if tell.manifest() == "value" {
-            tell.decode::<Vec<u8>>().unwrap_err();
+            assert!(tell.decode::<Vec<u8>>().unwrap().iter().all(|byte| *byte == 1));
             return;
         }
         if tell.manifest() == "break" {
@@ -208,11 +206,9 @@ async fn nest(peer: Peer, depth: u8) -> u8 {
     peer.call_bytes("nest", [rest]).within(DEADLINE).await.unwrap()[0] + 1
 }
 
-/// The releases encode `serde` values outside declarations differently. One of these lengths could pass for the other encoding.
 async fn send_raw_values(peer: &Peer) {
     for data in (0..600).map(|len| vec![1_u8; len]) {
-        let error = peer.call::<usize>("len", &data).within(DEADLINE).await.unwrap_err();
-        assert!(matches!(error, CallError::QuestionRefused(_)), "{error}");
+        assert_eq!(peer.call::<usize>("len", &data).within(DEADLINE).await, Ok(data.len()));
         peer.tell(RemoteTell::typed("/value", "value", &data).unwrap()).unwrap();
     }
     peer.flush().await.unwrap();

@@ -1,9 +1,12 @@
 //! The commands of `node.rs` for context, interceptors, typed streams, large packets and TCP.
 
 use cluster_quic::bench_support::large_packets_from;
+use cluster_quic::errors::FlushError;
+use cluster_quic::observability::LargePackets;
+use cluster_quic::options::Tcp;
 use cluster_quic::{
-    CallContext, CallError, ClusterTransport, ConfigBuilder, Duplex, FlushError, LargePackets,
-    Method, MethodError, Peer, Tcp, Topic, Upload,
+    CallContext, CallError, ClusterTransport, ConfigBuilder, Duplex, Method, MethodError, Peer,
+    Topic, Upload,
 };
 
 use super::{DEADLINE, number, payload};
