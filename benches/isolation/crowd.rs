@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_quic::Congestion;
+use cluster_quic::options::Congestion;
 use harness::Options;
 use harness::report::{Axis, Figure, Plot, Report, Series, Table, Unit, chart, progress};
 use kit::crowd::Topology::{BothWays, Pairs, Zones};

@@ -9,11 +9,12 @@
 //! ```
 //!
 //! On [`simulated`] links, gossip could wait for the network. On [`loopback`], it could wait for queues, locks,
-//! threads and the CPU. A [`crowd`] has up to 400 connections on one link.
+//! threads and the CPU. Beside [`busy_tasks`], it could wait for the runtime. A [`crowd`] has up to 400 connections on one link.
 //!
 //! A missed target is reported, and does not fail the run. The figures also go to
 //! `bench/isolation.json` in cargo's target directory, and with pictures to `bench/isolation.html`.
 
+mod busy_tasks;
 mod crowd;
 mod loopback;
 mod probe;
@@ -31,10 +32,11 @@ usage: cargo bench --bench isolation -- [OPTION]... [--trace FILE]... [WORD]...
   --sweep  random links from so many seeds, a few seconds each; prints the worst
   --seed   the first of these seeds; 1 by default
 
-Words that select cases: loopback, simulated, crowd, 100Mbit, 40ms, low-delay, cubic, two, and so on.
+Words that select cases: loopback, tasks, simulated, crowd, 100Mbit, 40ms, low-delay, cubic, two, and so on.
 In quick runs the startup weighs more, so the targets of simulated links are not judged.";
 
 fn main() -> Result<()> {
+    busy_tasks::serve_if_receiver()?;
     let (mut traces, mut sweep, mut seed) = (Vec::new(), None::<u32>, 1_u32);
     let options = Options::parse_with(USAGE, |flag| {
         match flag.name {
@@ -50,6 +52,7 @@ fn main() -> Result<()> {
     }
     harness::run(&options, Report::new("isolation", "Gossip beside tells"), |report| {
         loopback::measure(&options, report)?;
+        busy_tasks::measure(&options, report)?;
         simulated::measure(&options, &traces, report)?;
         crowd::measure(&options, report)
     })

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_quic::Gossip;
+use cluster_quic::raw::Gossip;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval};

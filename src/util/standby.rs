@@ -5,18 +5,21 @@
 //! cures that, but each message then crosses threads twice.
 //!
 //! So the tasks that keep a connection and its gossip alive are [covered](cover): both their runtime and the standby thread may poll
-//! them. A task on the runtime beats regularly. When a beat is overdue, the thread becomes *active* for a while, and polls each
-//! covered task that is due. Otherwise it does nothing.
+//! them. The thread steps in for two reasons, and otherwise does nothing:
 //!
-//! tokio's drivers are late too, so a covered task has to use the timers of [`time`], and to read its socket whenever
-//! [`should_read_socket`] says so.
+//! * **A covered task has been woken, and nobody polls it.** It waits behind many ready tasks. Or it is in the LIFO slot of a worker that
+//!   computes, from which tokio lets no other worker steal. The thread samples the woken tasks. If two samples find the same one, it
+//!   polls them all, and those that they wake.
+//! * **tokio's drivers are late,** so that no timer or packet wakes a task. A task on the runtime beats regularly to show that. When a beat is
+//!   overdue, the thread becomes *active* for a while, and takes the place of the drivers. For that, a covered task has to use the timers of
+//!   [`time`], and to try its socket whenever [`should_try_socket`] says so.
 
 mod task;
 #[cfg(test)]
 mod tests;
 pub(crate) mod time;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak, mpsc};
@@ -31,7 +34,7 @@ use tracing::subscriber::NoSubscriber;
 use super::lists::push_pruning;
 use super::sync::Mutex;
 use super::tasks::start_thread;
-use task::{Covered, Task};
+use task::{Covered, Sample, Task};
 
 const BEAT_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -45,6 +48,12 @@ const ACTIVE_FOR: Duration = Duration::from_millis(250);
 /// How often the active thread looks for packets and for tasks that are due. That is the resolution of tokio's timers.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
+/// The time between two samples while tasks wait. A task may wait for up to twice as long. Otherwise there is one sample for each beat.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(2);
+
+/// For how long the thread samples that often after a task has waited too long, because a backlog of ready tasks tends to recur.
+const ALERT_FOR: Duration = Duration::from_secs(1);
+
 /// Each runtime has at most one, which all its nodes share.
 static STANDBYS: Mutex<Vec<Weak<Standby>>> = Mutex::new(Vec::new());
 
@@ -53,6 +62,9 @@ pub(crate) struct Standby {
     runtime: Handle,
     is_active: AtomicBool,
     tasks: Mutex<Vec<Weak<Task>>>,
+    /// The tasks that were woken since the last sample, or were still waiting then. The runtime may have polled them since.
+    woken: Mutex<VecDeque<Weak<Task>>>,
+    last_beat: Arc<Mutex<Beat>>,
     /// When each task has to be polled, while the thread is active. The second part of a key is the task's address.
     due: Mutex<BTreeMap<(Instant, usize), Weak<Task>>>,
     beating: AbortHandle,
@@ -82,8 +94,8 @@ pub(crate) fn cover<F: Future<Output = ()> + Send + 'static>(task: F) -> Covered
     cover_on(&Handle::current(), task)
 }
 
-/// For a covered task that tokio knows no packet for: whether it has to read its socket all the same. It is then polled again soon.
-pub(crate) fn should_read_socket() -> bool {
+/// For a covered task whose socket tokio does not report ready: whether it has to try the socket all the same. It is then polled again soon.
+pub(crate) fn should_try_socket() -> bool {
     let is_late = task::is_late();
     if is_late {
         task::poll_again_by(Instant::now() + POLL_INTERVAL);
@@ -108,12 +120,14 @@ impl Standby {
             runtime: runtime.clone(),
             is_active: AtomicBool::new(false),
             tasks: Mutex::default(),
+            woken: Mutex::default(),
+            last_beat: Arc::clone(&last_beat),
             due: Mutex::default(),
-            beating: runtime.spawn(beat(Arc::clone(&last_beat))).abort_handle(),
+            beating: runtime.spawn(beat(last_beat)).abort_handle(),
             _running: running,
         });
         let weak = Arc::downgrade(&standby);
-        start_thread("cluster-quic-standby", move || stand_by(&weak, &last_beat, &ended))?;
+        start_thread("cluster-quic-standby", move || stand_by(&weak, &ended))?;
         push_pruning(&mut standbys, Arc::downgrade(&standby), |other| other.strong_count() > 0);
         Ok(standby)
     }
@@ -132,22 +146,52 @@ impl Standby {
         tasks.iter().for_each(|task| task.set_due(due));
     }
 
+    /// Returns the worst state that a woken task is in, and forgets the tasks that the runtime has polled.
+    fn sample(&self) -> Sample {
+        // Each wake-up takes this lock, so it is not held while the tasks are visited.
+        let mut tasks = std::mem::take(&mut *self.woken.lock());
+        let mut worst = Sample::Polled;
+        tasks.retain(|task| {
+            let sample = task.upgrade().map_or(Sample::Polled, |task| task.sample());
+            worst = worst.max(sample);
+            sample != Sample::Polled
+        });
+        self.woken.lock().append(&mut tasks);
+        worst
+    }
+
     /// Also polls the tasks that these wake, but stops after a while, so that the thread looks at the beat again.
-    fn poll_due_tasks(&self) {
+    fn poll_woken_tasks(&self) {
         let end = std::time::Instant::now() + BEAT_INTERVAL;
         let mut locked = Vec::new();
         while std::time::Instant::now() < end
-            && let Some(task) = self.next_due()
+            && let Some(task) = self.next_woken()
         {
             if !task.poll_on_standby() {
                 locked.push(task);
             }
         }
-        locked.iter().for_each(|task| task.advance_due(Instant::now()));
+        locked.iter().for_each(Task::note_wake_up);
+    }
+
+    fn next_woken(&self) -> Option<Arc<Task>> {
+        // Timers go first, because a flood of packets never lets the other queue run empty.
+        while let Some(task) = self.next_due() {
+            task.note_wake_up();
+        }
+        loop {
+            let task = self.woken.lock().pop_front()?;
+            if let Some(task) = task.upgrade()
+                && task.dequeue()
+            {
+                return Some(task);
+            }
+        }
     }
 
     fn next_due(&self) -> Option<Arc<Task>> {
-        let (mut due, now) = (self.due.lock(), Instant::now());
+        let now = Instant::now();
+        let mut due = self.due.lock();
         due.extract_if(..=(now, usize::MAX), |_, _| true).find_map(|(_, task)| task.upgrade())
     }
 }
@@ -175,28 +219,41 @@ async fn beat(last: Arc<Mutex<Beat>>) {
 }
 
 /// The thread.
-fn stand_by(standby: &Weak<Standby>, last_beat: &Mutex<Beat>, ended: &mpsc::Receiver<()>) {
-    let mut active_until = None;
+fn stand_by(standby: &Weak<Standby>, ended: &mpsc::Receiver<()>) {
+    let mut active_until = std::time::Instant::now();
+    let mut alert_until = active_until;
     let mut pause = BEAT_INTERVAL;
     while ended.recv_timeout(pause) == Err(mpsc::RecvTimeoutError::Timeout) {
         let Some(standby) = standby.upgrade().filter(|it| !it.beating.is_finished()) else {
             return;
         };
-        let beat = last_beat.lock();
+        let beat = standby.last_beat.lock();
         let overdue_at = beat.at + BEAT_INTERVAL + TOLERANCE;
         let subscriber = beat.subscriber.as_ref().and_then(WeakDispatch::upgrade);
         drop(beat);
+
         let now = std::time::Instant::now();
         if now >= overdue_at {
-            active_until = Some(now + ACTIVE_FOR);
+            active_until = now + ACTIVE_FOR;
         }
-        let is_active = active_until.is_some_and(|until| now < until);
+        let is_active = now < active_until;
         let _runtime = standby.runtime.enter();
         standby.set_active(is_active);
-        if is_active {
-            let _subscriber = subscriber.as_ref().map(dispatcher::set_default);
-            standby.poll_due_tasks();
+
+        let sample = standby.sample();
+        if sample == Sample::Overdue {
+            alert_until = now + ALERT_FOR;
         }
-        pause = if is_active { POLL_INTERVAL } else { overdue_at - now };
+        if is_active || sample == Sample::Overdue {
+            let _subscriber = subscriber.as_ref().map(dispatcher::set_default);
+            standby.poll_woken_tasks();
+        }
+        pause = if is_active {
+            POLL_INTERVAL
+        } else if sample == Sample::Waiting || now < alert_until {
+            SAMPLE_INTERVAL
+        } else {
+            overdue_at - now
+        };
     }
 }

@@ -13,6 +13,7 @@ mod large;
 mod partitions;
 mod process;
 mod seeds;
+mod stalls;
 #[allow(dead_code)] // It has more than these tests use.
 mod upgrade;
 

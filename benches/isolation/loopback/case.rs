@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_quic::{Congestion, MAX_FRAME};
+use cluster_quic::options::Congestion;
+use cluster_quic::raw::MAX_FRAME;
 
 use super::places::Place;
 

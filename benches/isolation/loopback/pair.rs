@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use cluster_quic::{ClusterTransport, Config, Peer, Runtime, SendError, TellSink, gossip_inbox};
+use cluster_quic::raw::gossip_inbox;
+use cluster_quic::{ClusterTransport, Config, Peer, Runtime, SendError, TellSink};
 use harness::tell;
 use tokio::sync::Notify;
 use tokio::time::timeout;

@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use cluster_quic::{Address, RemoteTellRef};
+use cluster_quic::Address;
+use cluster_quic::raw::RemoteTellRef;
 
 /// Enough that every lane has some.
 pub(super) const TARGETS: usize = 8;
@@ -57,7 +58,7 @@ impl Sink {
     }
 }
 
-impl cluster_quic::RemoteMessageSink for Sink {
+impl cluster_quic::raw::RemoteMessageSink for Sink {
     fn deliver(&self, _: &Address, tell: RemoteTellRef<'_>) {
         self.record(tell.target_path);
     }

@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_quic::{ClusterTransport, Congestion, DevCa, Peer, RemoteMessageSink, gossip_inbox};
+use cluster_quic::options::Congestion;
+use cluster_quic::raw::{RemoteMessageSink, gossip_inbox};
+use cluster_quic::{ClusterTransport, DevCa, Peer};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

@@ -26,8 +26,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_quic::Congestion::{self, Cubic, LowDelay};
 use cluster_quic::DevCa;
+use cluster_quic::options::Congestion::{self, Cubic, LowDelay};
 use harness::Options;
 use harness::report::{Figure, Report, Table, progress};
 

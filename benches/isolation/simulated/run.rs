@@ -6,12 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use cluster_quic::options::Congestion;
+use cluster_quic::raw::{RemoteMessageSink, RemoteTellRef, gossip_inbox};
 use cluster_quic::simulation::Simulation;
 use cluster_quic::simulation::unstable::{Pipe, PipeId, Stalls, socket_of};
-use cluster_quic::{
-    Address, ClusterTransport, Config, Congestion, DevCa, Identity, Peer, RemoteMessageSink,
-    RemoteTellRef, gossip_inbox,
-};
+use cluster_quic::{Address, ClusterTransport, Config, DevCa, Identity, Peer};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -8,8 +8,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::Result;
-use cluster_quic::Congestion::{Cubic, LowDelay};
 use cluster_quic::DevCa;
+use cluster_quic::options::Congestion::{Cubic, LowDelay};
 use cluster_quic::simulation::unstable::{Jitter, Pipe, Random, Stalls};
 use harness::report::progress;
 

@@ -8,7 +8,6 @@ use std::time::Duration;
 use quinn::{Endpoint, EndpointConfig, ServerConfig};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 use super::socket::missing_route;
 use super::tasks::Tasks;
@@ -16,6 +15,8 @@ use super::tcp::{Accepted, Listener, Socket, Tunnel, Tunnels};
 use crate::config::Config;
 use crate::error::AssociationError;
 use crate::telemetry::event::Carrier;
+use crate::util::standby::cover;
+use crate::util::standby::time::sleep;
 use crate::util::sync::Mutex;
 use crate::wire::tcp::MAX_DATAGRAM;
 
@@ -49,8 +50,8 @@ impl OverTcp {
     ) -> Self {
         let (tunnels, mut listening) = (Arc::<Tunnels>::default(), JoinSet::new());
         let ((accepted, sockets), (begun, incoming)) = (mpsc::channel(1), mpsc::channel(1));
-        listening.spawn(listener.run(Arc::clone(&tunnels), config.dial_timeout, accepted));
-        listening.spawn(first_packets(sockets, server, begun));
+        listening.spawn(cover(listener.run(Arc::clone(&tunnels), config.dial_timeout, accepted)));
+        listening.spawn(cover(first_packets(sockets, server, begun)));
         Self { tunnels, bound, incoming: incoming.into(), listening: Mutex::new(listening) }
     }
 
@@ -101,7 +102,7 @@ async fn first_packets(
             continue;
         };
         let begun = begun.clone();
-        tasks.spawn(async move {
+        tasks.spawn(cover(async move {
             tokio::select! {
                 biased;
                 _ = tunnel.ended() => {}
@@ -109,7 +110,7 @@ async fn first_packets(
                     slot.send(TcpIncoming { incoming, tunnel: Arc::clone(&tunnel), authenticated });
                 }
             }
-        });
+        }));
     }
 }
 

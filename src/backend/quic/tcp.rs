@@ -3,8 +3,10 @@
 //! Each has a quinn endpoint of its own. So quinn sees the real addresses, and a peer that stalls blocks no socket but its own.
 
 mod listener;
+mod nonblocking;
 
-use std::io::{self, ErrorKind, IoSlice, IoSliceMut, Read};
+use std::future::poll_fn;
+use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
 use std::net::{Shutdown, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,12 +16,12 @@ use bytes::{Buf, BytesMut};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use socket2::SockRef;
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::{Notify, SetOnce, watch};
 
 use super::tasks;
 use crate::error::AssociationError;
-use crate::util::standby::should_read_socket;
+use crate::util::standby::cover;
 use crate::util::sync::Mutex;
 use crate::wire::tcp::{MAX_DATAGRAM, PREFACE, PREFIX, next_datagram};
 
@@ -39,13 +41,11 @@ pub(super) struct Tunnels(watch::Sender<bool>);
 impl Tunnels {
     /// Connects from the node's IP address, before the handshake starts, so that this does not count as RTT.
     pub(super) async fn connect(&self, from: SocketAddr, to: SocketAddr) -> io::Result<Socket> {
-        let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        if !from.ip().is_unspecified() && from.is_ipv4() == to.is_ipv4() {
-            let mut any_port = from;
-            any_port.set_port(0);
-            socket.bind(any_port)?;
-        }
-        let socket = self.open(socket.connect(to).await?, BytesMut::new())?;
+        let mut any_port = from;
+        any_port.set_port(0);
+        let is_usable = !from.ip().is_unspecified() && from.is_ipv4() == to.is_ipv4();
+        let stream = nonblocking::connect(is_usable.then_some(any_port), to).await?;
+        let socket = self.open(stream, BytesMut::new())?;
         socket.tunnel.write(&[IoSlice::new(PREFACE)])?;
         Ok(socket)
     }
@@ -58,7 +58,7 @@ impl Tunnels {
         let (local, remote) = (stream.local_addr()?, stream.peer_addr()?);
         let (unsent, blocked, ended) = Default::default();
         let tunnel = Arc::new(Tunnel { stream, remote, unsent, blocked, ended });
-        tokio::spawn(Arc::clone(&tunnel).run(self.0.subscribe()));
+        tokio::spawn(cover(Arc::clone(&tunnel).run(self.0.subscribe())));
         Ok(Socket { tunnel, local, received: Mutex::new(received) })
     }
 
@@ -129,23 +129,21 @@ impl Tunnel {
             biased;
             _ = self.ended.wait() => {}
             _ = closed.wait_for(|closed| *closed) => self.end("the node has shut down"),
-            error = self.flush() => self.end(error),
+            () = self.flush() => {}
         }
     }
 
     /// Sends what writes leave behind.
-    async fn flush(&self) -> io::Error {
+    async fn flush(&self) {
         loop {
             if self.unsent.lock().bytes.is_empty() {
                 self.blocked.notified().await;
             }
-            if let Err(error) = self.stream.writable().await {
-                return error;
-            }
+            let send = |socket: &socket2::Socket| socket.send(&self.unsent.lock().bytes);
+            let sent = poll_fn(|cx| nonblocking::poll_write(&self.stream, cx, send)).await;
             let mut unsent = self.unsent.lock();
-            match self.stream.try_write(&unsent.bytes) {
+            match sent {
                 Ok(written) if written < unsent.bytes.len() => unsent.bytes.advance(written),
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 // As in `write`, an error is for the reader.
                 _ => std::mem::take(&mut *unsent).waiting.into_iter().for_each(Waker::wake),
             }
@@ -189,21 +187,9 @@ impl Socket {
             if count > 0 {
                 return Poll::Ready(Ok(count));
             }
-            if should_read_socket() {
-                let mut bytes = [0; 4096];
-                if let Ok(len @ 1..) = (&*SockRef::from(stream)).read(&mut bytes) {
-                    received.extend_from_slice(&bytes[..len]);
-                    continue;
-                }
-            }
-            ready!(stream.poll_read_ready(cx))?;
-            received.reserve(BATCH * usize::from(MAX_DATAGRAM));
-            match stream.try_read_buf(&mut *received) {
-                Ok(0) => return Poll::Ready(Err(io::Error::other("closed by peer"))),
-                Err(error) if error.kind() != ErrorKind::WouldBlock => {
-                    return Poll::Ready(Err(error));
-                }
-                _ => {}
+            let capacity = BATCH * usize::from(MAX_DATAGRAM);
+            if ready!(nonblocking::poll_read(stream, cx, &mut received, capacity))? == 0 {
+                return Poll::Ready(Err(io::Error::other("closed by peer")));
             }
         }
     }

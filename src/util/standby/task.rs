@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 
@@ -41,6 +42,22 @@ pub(super) fn poll_again_by(at: Instant) {
     }
 }
 
+/// The task has been woken since its last poll began.
+const WOKEN: u8 = 1;
+/// A sample has found it woken.
+const SAMPLED: u8 = 2;
+/// It is in the standby's queue of woken tasks.
+const QUEUED: u8 = 4;
+
+/// What the standby thread finds when it looks at a task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Sample {
+    Polled,
+    Waiting,
+    /// It was waiting at the last sample too.
+    Overdue,
+}
+
 /// The runtime's side of a task. Dropping it drops the task's future.
 pub(crate) struct Covered(Kind);
 
@@ -57,6 +74,8 @@ pub(super) struct Task {
     waker: Waker,
     /// Wakes the runtime's side. tokio gives a task the same waker in each poll.
     in_runtime: OnceLock<Waker>,
+    /// [`WOKEN`], [`SAMPLED`] and [`QUEUED`]. Unlike a timestamp, they spare each wake-up a read of the clock.
+    flags: AtomicU8,
     /// Its key among the standby's due tasks. Locked before those.
     due: Mutex<Option<Instant>>,
 }
@@ -76,6 +95,7 @@ impl Covered {
             state: Mutex::new(State::Running(future)),
             waker: Arc::new(WeakTask(task.clone())).into(),
             in_runtime: OnceLock::new(),
+            flags: AtomicU8::new(0),
             due: Mutex::default(),
         });
         let is_live = |task: &Weak<Task>| task.strong_count() > 0;
@@ -116,6 +136,7 @@ impl Drop for Covered {
 
 impl Task {
     fn poll(self: &Arc<Self>, state: &mut State) {
+        self.flags.fetch_and(QUEUED, SeqCst);
         let State::Running(future) = state else { return };
         if self.standby.is_active() {
             self.set_due(None);
@@ -135,10 +156,7 @@ impl Task {
 
     /// Returns `false` if a worker thread is polling the task. That thread may be the one that computes.
     pub(super) fn poll_on_standby(self: &Arc<Self>) -> bool {
-        let Some(mut state) = self.state.try_lock() else {
-            self.set_due(None);
-            return false;
-        };
+        let Some(mut state) = self.state.try_lock() else { return false };
         // In a `block_on`, the task has tokio's budget, and so yields as it does in the runtime.
         self.standby.runtime.block_on(poll_fn(|_| {
             self.poll(&mut state);
@@ -150,12 +168,34 @@ impl Task {
         true
     }
 
+    /// Shows the standby thread that the task has to be polled.
+    pub(super) fn note_wake_up(self: &Arc<Self>) {
+        if self.flags.fetch_or(WOKEN | QUEUED, SeqCst) & QUEUED == 0 {
+            self.standby.woken.lock().push_back(Arc::downgrade(self));
+        }
+    }
+
+    /// The caller must remove the task from the queue if it is [`Sample::Polled`].
+    pub(super) fn sample(&self) -> Sample {
+        let mark = |flags| if flags & WOKEN == 0 { 0 } else { flags | SAMPLED };
+        match self.flags.update(SeqCst, SeqCst, mark) & (WOKEN | SAMPLED) {
+            0 => Sample::Polled,
+            WOKEN => Sample::Waiting,
+            _ => Sample::Overdue,
+        }
+    }
+
+    /// The caller has removed the task from the queue. Returns whether it still has to be polled.
+    pub(super) fn dequeue(&self) -> bool {
+        self.flags.fetch_and(!QUEUED, SeqCst) & WOKEN != 0
+    }
+
     pub(super) fn set_due(self: &Arc<Self>, at: Option<Instant>) {
         self.replace_due(&mut self.due.lock(), at);
     }
 
     /// Makes the task due by `at`.
-    pub(super) fn advance_due(self: &Arc<Self>, at: Instant) {
+    fn advance_due(self: &Arc<Self>, at: Instant) {
         let mut due = self.due.lock();
         if due.is_none_or(|due| at < due) {
             self.replace_due(&mut due, Some(at));
@@ -180,9 +220,7 @@ impl Wake for WeakTask {
 
     fn wake_by_ref(self: &Arc<Self>) {
         let Some(task) = self.0.upgrade() else { return };
-        if task.standby.is_active() {
-            task.advance_due(Instant::now());
-        }
+        task.note_wake_up();
         task.in_runtime.get().into_iter().for_each(Waker::wake_by_ref);
     }
 }

@@ -32,6 +32,29 @@ async fn timers_and_wake_ups_work_while_the_runtime_is_blocked() {
 }
 
 #[tokio::test]
+async fn woken_task_overtakes_the_runtime_s_queue_although_the_beat_is_on_time() {
+    let standby = Standby::of(&Handle::current()).unwrap();
+    let (wake_first, first_woken) = oneshot::channel();
+    let (wake_second, second_woken) = oneshot::channel();
+    let (done, finished) = channel();
+    tokio::spawn(cover(async move {
+        first_woken.await.unwrap();
+        wake_second.send(()).unwrap();
+    }));
+    tokio::spawn(cover(async move {
+        second_woken.await.unwrap();
+        done.send(()).unwrap();
+    }));
+    tokio::task::yield_now().await;
+    standby.last_beat.lock().at += 2 * LIMIT;
+    for _ in 0..100_000 {
+        tokio::spawn(async {});
+    }
+    wake_first.send(()).unwrap();
+    finished.recv_timeout(LIMIT).unwrap();
+}
+
+#[tokio::test]
 async fn end_and_panic_on_the_thread_reach_the_join_handle() {
     let _standby = Standby::of(&Handle::current()).unwrap();
     for panics in [false, true] {

@@ -155,7 +155,7 @@ impl Task {
 
     fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
         while self.children.try_join_next().is_some() {}
-        self.children.spawn(task);
+        self.children.spawn(cover(task));
     }
 
     fn send(&mut self, messages: impl IntoIterator<Item = Message>) {

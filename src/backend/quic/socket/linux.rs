@@ -42,7 +42,7 @@ use unanswered::{SILENCE, Unanswered};
 
 use super::Rejections;
 use super::poller::Poller;
-use crate::util::standby::should_read_socket;
+use crate::util::standby::should_try_socket;
 use crate::util::standby::time::sleep;
 use crate::util::sync::{Mutex, RwLock};
 use crate::util::tasks::BoxFuture;
@@ -224,7 +224,7 @@ impl AsyncUdpSocket for Socket {
                     return self.received(&metas[..count]);
                 }
             }
-            if should_read_socket()
+            if should_try_socket()
                 && let Ok(count @ 1..) = self.udp.recv(socket.into(), buffers, metas)
             {
                 return self.received(&metas[..count]);

@@ -12,7 +12,7 @@ use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
 use super::poller::Poller;
-use crate::util::standby::should_read_socket;
+use crate::util::standby::should_try_socket;
 
 #[derive(Debug)]
 pub(super) struct Socket {
@@ -45,7 +45,7 @@ impl AsyncUdpSocket for Socket {
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        if should_read_socket()
+        if should_try_socket()
             && let Ok(count) = self.udp.recv((&self.io).into(), buffers, metas)
         {
             return Poll::Ready(Ok(count));

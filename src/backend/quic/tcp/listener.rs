@@ -4,6 +4,7 @@
 //! handshake within `dial_timeout`.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -11,14 +12,14 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use socket2::{Domain, Type};
-use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{sleep, timeout};
 
-use super::{Socket, Tunnel, Tunnels};
+use super::{Socket, Tunnel, Tunnels, nonblocking};
 use crate::backend::host;
+use crate::util::standby::cover;
+use crate::util::standby::time::{sleep, timeout};
 use crate::wire::tcp::{PREFACE, has_begun};
 
 /// How many sockets may be without a finished handshake. Beyond it, the host with the most loses its oldest.
@@ -61,7 +62,7 @@ impl Listener {
         loop {
             let (stream, from) = tokio::select! {
                 Some(_) = tasks.join_next() => continue,
-                next = self.0.accept() => match next {
+                next = nonblocking::accept(&self.0) => match next {
                     Ok(next) => next,
                     Err(error) => {
                         tracing::debug!(%error, "cannot accept a TCP connection");
@@ -80,13 +81,13 @@ impl Listener {
                     .for_each(|(_, task)| task.abort());
             }
             let guard = guard(stream, Arc::clone(&tunnels), accepted.clone());
-            let task = tasks.spawn(async move {
+            let task = tasks.spawn(cover(async move {
                 if let Err(error) =
                     timeout(limit, guard).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
                 {
                     tracing::debug!(%from, %error, "closed a TCP connection before its handshake");
                 }
-            });
+            }));
             strangers.push_back((host(from.ip()), task));
             // Lets a peer's first packet be read before a flood can displace it.
             tokio::task::yield_now().await;
@@ -96,14 +97,13 @@ impl Listener {
 
 /// Returns when the handshake is done. Dropping it before that closes the connection.
 async fn guard(
-    mut stream: TcpStream,
+    stream: TcpStream,
     tunnels: Arc<Tunnels>,
     accepted: mpsc::Sender<Accepted>,
 ) -> io::Result<()> {
     let mut received = BytesMut::new();
     while !has_begun(&received).map_err(io::Error::other)? {
-        received.reserve(2048);
-        if stream.read_buf(&mut received).await? == 0 {
+        if poll_fn(|cx| nonblocking::poll_read(&stream, cx, &mut received, 2048)).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
