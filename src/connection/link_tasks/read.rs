@@ -63,7 +63,11 @@ pub(super) async fn read_control<L: BackendLink>(
             }
             Control::ContextSeen { version } => shared.peer.on_context_seen(version),
             message => {
-                if matches!(message, Control::Ack { .. }) {
+                // The peer repeats no `Ack` while it reports the progress of its mailboxes.
+                if matches!(
+                    message,
+                    Control::Ack { .. } | Control::Deferred { .. } | Control::Settled { .. }
+                ) {
                     shared.signs.fetch_add(1, Ordering::Relaxed);
                 }
                 acks::receive(&shared.peer, message).map_err(AssociationError::Protocol)?;

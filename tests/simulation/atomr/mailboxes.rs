@@ -9,8 +9,10 @@ use atomr_core::actor::Sender;
 use atomr_core::prelude::{Actor, ActorRef, Context, Props, async_trait};
 use atomr_core::supervision::{Directive, OneForOneStrategy};
 use cluster_quic::atomr::{ActorHandle, ReplyTo, remote_sender};
+use cluster_quic::errors::FlushError;
+use cluster_quic::observability::LostReason;
 use cluster_quic::simulation::{Link, Simulation};
-use cluster_quic::{Config, FlushError, LostReason, Topic};
+use cluster_quic::{Config, Topic};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use serde::de::DeserializeOwned;
@@ -143,6 +145,19 @@ async fn flush_waits_for_the_actor() {
     assert_eq!((stats.accepted_frames, stats.pending_frames()), (30_000, 30_000));
     a.flush(1).await.unwrap();
     assert_eq!(handled.get(), 30_000);
+    a.assert_settled(1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn actor_that_works_off_a_long_backlog_keeps_its_connection() {
+    const SLOW: cluster_quic::Method<(), ()> = cluster_quic::Method::new("slow");
+    let (_simulation, [a, b]) = small_nodes().await;
+    let handled = b.worker::<u64>("worker", secs(1));
+    SLOW.serve(&b.transport, |_, ()| sleep(secs(45)).map(Ok)).unwrap();
+    let worker = a.actors.handle_at(&format!("{}/user/worker", address(1))).unwrap();
+    (0..40_u64).for_each(|n| worker.tell(n));
+    assert_eq!(SLOW.call(&a.transport, &address(1), &()).within(secs(60)).await, Ok(()));
+    assert_eq!(handled.get(), 40);
     a.assert_settled(1);
 }
 
