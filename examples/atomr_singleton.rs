@@ -64,10 +64,14 @@ async fn member(secret: ClusterSecret) -> Result {
     let mut ticks = interval(PERIOD);
     loop {
         tokio::select! {
-            _ = ticks.tick() => {}
-            removal = cluster.removed() => return Err(removal.into()),
-            _ = input.next_line() => return Ok(cluster.leave().await?),
+                    _ = ticks.tick() => {}
+                    removal = cluster.removed() => {
+        // A return would wait for worker threads that may be deadlocked.
+        eprintln!("{removal}");
+        std::process::exit(1);
         }
+                    _ = input.next_line() => return Ok(cluster.leave().await?),
+                }
         // The asks time out until the cluster is founded, and until another member has taken over from a dead one.
         if let Ok((count, host)) = counter.ask(Increment, PERIOD).await {
             println!("gets count {count} from {host}");

@@ -35,9 +35,13 @@ pub(crate) async fn serve(
     cluster.joined().await?;
     println!("up");
     tokio::select! {
-        removal = cluster.removed() => return Err(removal.into()),
-        _ = stop => cluster.leave().await?,
+            removal = cluster.removed() => {
+    // A return would wait for worker threads that may be deadlocked.
+    eprintln!("{removal}");
+    std::process::exit(1);
     }
+            _ = stop => cluster.leave().await?,
+        }
     node.shutdown(Duration::from_secs(5)).await;
     Ok(())
 }

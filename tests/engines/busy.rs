@@ -145,6 +145,19 @@ fn child_with_short_lease() {
     run_child(SHORT_LEASE);
 }
 
+/// Ends as the manual's member does.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "run by other tests, as a process of its own"]
+async fn child_that_exits_when_removed() {
+    let Some(told) = told() else { return };
+    let (node, cluster) = start(&identity(&told.dir), told.seed, SHORT_LEASE).await;
+    println!("address={}", node.address());
+    let reason = cluster.removed().await;
+    assert!(cluster.oldest().is_none() && !cluster.is_oldest());
+    eprintln!("{reason}");
+    std::process::exit(1);
+}
+
 struct Members {
     node: ClusterTransport,
     cluster: Cluster,
@@ -266,4 +279,17 @@ async fn member_without_progress_for_a_whole_lease_is_removed() {
     members.tell_actors(ACTORS, ACTORS, Work::Block(LIMIT));
     members.until_there_are(2).await;
     assert!(begin.elapsed() >= SHORT_LEASE);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_whose_workers_are_all_blocked_learns_of_its_removal() {
+    let mut members = Members::form("busy::child_that_exits_when_removed").await;
+    members.tell_actors(ACTORS, ACTORS, Work::Block(2 * LIMIT));
+    members.until_there_are(2).await;
+    let begin = Instant::now();
+    while members.busy.exit_code().is_none() {
+        assert!(begin.elapsed() < LIMIT / 2, "the process still runs");
+        sleep(Duration::from_millis(10)).await;
+    }
+    assert_eq!(members.busy.exit_code(), Some(1));
 }

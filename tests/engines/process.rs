@@ -35,6 +35,11 @@ impl Process {
         Self { child: process::Process(child), address, _stdout: lines }
     }
 
+    /// `None` while it runs.
+    pub(crate) fn exit_code(&mut self) -> Option<i32> {
+        self.child.0.try_wait().unwrap()?.code()
+    }
+
     /// Ends the process with `SIGKILL`, so that it says goodbye to nobody.
     pub(crate) fn kill(&mut self) {
         self.child.kill();

@@ -223,6 +223,9 @@ impl Cluster {
 
     /// Waits until this node is no member any more, and says why. Stop the node's singletons then, and usually the process: if the
     /// node was downed, the others take over its work after two more heartbeats (2 s by default). Cancel-safe.
+    ///
+    /// This also returns if all worker threads are blocked, provided that `main` itself awaits it, and not a task. End the process with
+    /// [`std::process::exit`] then, because a return from `#[tokio::main]` waits for those threads.
     #[doc(alias("downed", "on_member_removed"))]
     pub async fn removed(&self) -> Removal {
         self.wait(|listing| listing.removal).await.unwrap_or(Removal::ShutDown)
@@ -414,8 +417,11 @@ impl ClusterBuilder {
             progress: ProgressCheck::default(),
             hosting: Hosting::new(actors.region()),
         };
-        node.runtime().spawn(cover_on(node.runtime(), driver.run(seeds, gossip, commanded)));
-        node.node().application.spawn(task::publish(updated, listings, bus.clone()));
+        let publishing = task::publish(updated, listings.clone(), bus.clone());
+        let publishing = node.node().application.spawn(publishing);
+        let driving = driver.run(seeds, gossip, commanded);
+        let membership = async { task::show_end(driving.await, publishing, listings).await };
+        node.runtime().spawn(cover_on(node.runtime(), membership));
         let group = Arc::new(Group::watch(&node, listing.clone(), Listing::up));
         Ok(Cluster { node, actors, bus, commands, listing, tenure, roles: roles.into(), group })
     }

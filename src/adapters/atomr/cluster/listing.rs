@@ -41,6 +41,11 @@ pub(super) struct Changes {
 }
 
 impl Listing {
+    /// Whether the membership has ended.
+    pub(super) fn is_final(&self) -> bool {
+        self.is_confirmed.is_some()
+    }
+
     /// Catches up with `membership`. Before this node is a member, and after it has been one, the list does not change.
     pub(super) fn update(&mut self, now: Time, membership: &Membership) -> Changes {
         let own = &membership.own.address;

@@ -4,9 +4,11 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use atomr_cluster::{ClusterEvent, ClusterEventBus, GossipPdu};
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::admission::Admission;
@@ -26,8 +28,11 @@ use crate::telemetry::event::Event;
 use crate::telemetry::stats::{ClusterStats, PeerState};
 use crate::transport::ClusterTransport;
 use crate::transport::seeds::Seeds;
-use crate::util::standby::time::Interval;
+use crate::util::standby::time::{Interval, timeout};
 use crate::wire::address::Address;
+
+/// How long the end of the membership waits for the subscribers, so that they usually have its last events first.
+const LAST_EVENTS: Duration = Duration::from_millis(250);
 
 pub(super) enum Command {
     Leave,
@@ -35,7 +40,7 @@ pub(super) enum Command {
     Down(ProcessId),
     /// Stops the task for this time.
     #[cfg(feature = "simulation")]
-    Suspend(std::time::Duration),
+    Suspend(Duration),
 }
 
 /// A listing, and the events that lead to it.
@@ -55,13 +60,13 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    /// Runs until the membership has ended.
+    /// Runs until the membership has ended, and returns its last listing.
     pub(super) fn run(
         mut self,
         mut seeds: Seeds,
         mut gossip: mpsc::Receiver<Gossip<GossipPdu>>,
         mut commands: mpsc::UnboundedReceiver<Command>,
-    ) -> impl Future<Output = ()> + use<> {
+    ) -> impl Future<Output = Listing> + use<> {
         let mut events = self.transport.events();
         let shutting_down = self.transport.node().shutting_down();
         let last_gossip = self.transport.node().last_gossip.subscribe();
@@ -140,6 +145,7 @@ impl Driver {
                 }
                 self.send(&seeds);
             }
+            self.listing.clone()
         }
     }
 
@@ -329,7 +335,9 @@ pub(super) async fn publish(
     while let Some((listing, events)) = updates.recv().await {
         // Subscribers see the new listing, but waiting tasks are woken only after the events.
         listings.send_if_modified(|shown| {
-            *shown = listing;
+            if !shown.is_final() {
+                *shown = listing;
+            }
             false
         });
         for event in events {
@@ -339,4 +347,14 @@ pub(super) async fn publish(
         }
         listings.send_modify(|_| {});
     }
+}
+
+/// Shows the `last` listing even if [`publish`] gets no thread. That is when the application most needs to learn of its removal.
+pub(super) async fn show_end(
+    last: Listing,
+    publishing: JoinHandle<()>,
+    listings: watch::Sender<Listing>,
+) {
+    let _ = timeout(LAST_EVENTS, publishing).await;
+    listings.send_replace(last);
 }
