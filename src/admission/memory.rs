@@ -55,7 +55,7 @@ impl PeerMemory {
         self.account.is_under_pressure() && !self.streams.has_room(self.streams.held() / 8)
     }
 
-    /// Whether the unread items of the streams with this peer are within their share. That is more than other holders get, because
+    /// Whether the first windows and the unread items of the streams with this peer are within their share. That is more than other holders get, because
     /// the windows of the same stalled streams fill the account too, and a refusal would also hit a stream that is going to be read.
     pub(crate) fn may_open_stream(&self) -> bool {
         let (held, total) = (self.unread.held(), self.account.total());
@@ -64,16 +64,16 @@ impl PeerMemory {
     }
 
     /// Waits until it [may](Self::may_open_stream), and returns the memory for a stream that this node opens.
-    pub(crate) async fn open_stream(&self) -> Charge {
+    pub(crate) async fn open_stream(&self) -> [Charge; 2] {
         if !self.may_open_stream() {
             Box::pin(self.unread.wait_for(0, || self.may_open_stream().then_some(()))).await;
         }
         self.own_stream()
     }
 
-    /// The memory for a stream that this node has asked for.
-    pub(crate) fn own_stream(&self) -> Charge {
-        self.opened_streams.charge(OPENED_STREAM_BYTES)
+    /// The memory for a stream that this node has asked for, and for its first window, which the peer may fill at any time.
+    pub(crate) fn own_stream(&self) -> [Charge; 2] {
+        [self.opened_streams.charge(OPENED_STREAM_BYTES), self.unread.charge(INITIAL_WINDOW)]
     }
 
     /// Like [`admit_call`](Self::admit_call), for a stream that this node serves with so many `bytes`.

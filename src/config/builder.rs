@@ -115,7 +115,7 @@ settings! {
     /// keeps dialling the peer for this long, even if there is nothing to send.
     ///
     /// Tells also expire after this time if the peer accepts connections but is
-    /// [`Unresponsive`](crate::AssociationError::Unresponsive), which takes 30 s to detect.
+    /// [`Unresponsive`](crate::errors::AssociationError::Unresponsive), which takes 30 s to detect.
     ///
     /// Set it on receivers as well as senders. A receiver that has been disconnected for its own `retention` forgets which tells it has
     /// received. The sender must then report the tells that were in flight as lost.
@@ -291,7 +291,7 @@ impl ConfigBuilder {
     /// | a holder that is over its share of | then |
     /// |---|---|
     /// | unread data | its streams buffer only 16 KiB, and a stream that is being read needs one more RTT to reach its rate |
-    /// | the first 16 KiB of unread streams | further typed streams to that peer wait for up to 10 s, and then fail with `Limit::TotalMemory`; no item is dropped |
+    /// | streams that this node has opened, each of which reserves 16 KiB | further typed streams to that peer wait for up to 10 s, and then fail with `Limit::TotalMemory`; a server stream of gRPC fails with `ResourceExhausted`; no item is dropped |
     /// | received messages | further ones wait at the sender, and a call that waits too long is shed with `Limit::TotalMemory` |
     /// | messages in actors' mailboxes | further ones wait at the sender, unless their actor keeps up |
     /// | unsent items of streams | small items are sent in batches of only 1 KiB, which costs CPU time; at 85 % of the total its further streams are refused |
@@ -344,7 +344,7 @@ impl ConfigBuilder {
     /// delay, and not at all if they have [quarantined](crate::Peer::quarantine) a greater one.
     ///
     /// If a node restarts with the same incarnation, its peers do not notice the restart. At first they refuse its dials as
-    /// outdated ([`Superseded`](crate::AssociationError::Superseded)). Later they silently drop its tells, because they mistake
+    /// outdated ([`Superseded`](crate::errors::AssociationError::Superseded)). Later they silently drop its tells, because they mistake
     /// them for duplicates.
     ///
     /// In these cases a process stays refused until it restarts with a higher incarnation:

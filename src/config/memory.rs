@@ -14,8 +14,7 @@
 //! A hostile peer can exceed its share. It can ignore its credit until it holds the total, leave gaps in its streams behind
 //! which QUIC must buffer, and acknowledge tells that it has not received.
 //!
-//! The first 16 KiB that arrive on a stream which the application has opened and does not read can exceed the total too. They are counted,
-//! and keep the application from opening more. Duplex streams that `send` equal items share one encoding, but tonic encodes a message for
+//! Duplex streams that `send` equal items share one encoding, but tonic encodes a message for
 //! each gRPC stream. Of a plain client that has crashed the node keeps about 1 kB, so that no tell is handled twice.
 
 use super::{Config, Runtime};

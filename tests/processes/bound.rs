@@ -47,6 +47,9 @@ in_child! {
     a_burst_of_feeds_that_are_all_read_stays_within_the_total: burst_of_feeds,
     idle_grpc_streams_are_counted_and_refused_beyond_their_share: idle_grpc_streams,
     unread_items_are_counted_and_hold_further_subscriptions_back: unread_items,
+    quiet_subscriptions_that_all_begin_to_send_stay_within_the_total: quiet_subscriptions,
+    quiet_grpc_streams_are_refused_beyond_the_client_s_total: quiet_grpc_streams,
+    four_thousand_unread_feeds_all_arrive: unread_feeds,
     twenty_thousand_idle_subscriptions_open: idle_subscriptions,
     nodes_without_a_total_share_the_default_one: shared_total,
     generated_loads_that_do_not_fit_stay_within_the_total: generated,
@@ -190,13 +193,10 @@ async fn unread_items() {
     let (subscriber, publisher) = (star.server.clone(), star.clients.remove(0));
     serve(&publisher);
     let subscribe = |count| WATCH.subscribe(&subscriber, publisher.address(), &(count, 16_000));
-    let idle = join_all((0..20_000).map(|_| subscribe(0))).await;
-    assert!(idle.iter().all(Result::is_ok));
-    drop(idle);
-
     let mut open = Vec::new();
     let refusal = loop {
-        match timeout(20 * SECOND, subscribe(1)).await.unwrap() {
+        // The second item fills the window that the subscription has reserved.
+        match timeout(20 * SECOND, subscribe(2)).await.unwrap() {
             Ok(subscription) if open.len() < 20_000 => open.push(subscription),
             result => break result.unwrap_err(),
         }
@@ -206,6 +206,76 @@ async fn unread_items() {
     check_heap(&star, &subscriber, vec![publisher], ()).await;
     for subscription in &mut open {
         assert_eq!(subscription.recv().await.unwrap().unwrap().len(), 16_000);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "runs in a process of its own"]
+async fn quiet_subscriptions() {
+    const LATER: Feed<(), ByteBuf> = Feed::new("later");
+    const PUBLISHERS: usize = 4;
+    let mut star = star(1);
+    let begin = tokio::time::Instant::now() + 60 * SECOND;
+    let mut openings = Vec::new();
+    for _ in 0..PUBLISHERS {
+        star.client().await;
+        let later = move |_, ()| async move {
+            let items = stream::repeat_with(|| vec![0; 16_000].into()).take(3);
+            let quiet =
+                stream::once(tokio::time::sleep_until(begin)).flat_map(|()| stream::empty());
+            Ok(quiet.chain(items).chain(stream::pending()))
+        };
+        let publisher = star.last();
+        LATER.serve(&publisher, later).unwrap();
+        let subscribe = |_| LATER.subscribe(&star.server, publisher.address(), &());
+        openings.extend((0..20_000 / PUBLISHERS).map(subscribe));
+    }
+    let (open, refused): (Vec<_>, Vec<_>) =
+        join_all(openings).await.into_iter().partition(Result::is_ok);
+    println!("{} are open", open.len());
+    tokio::time::sleep_until(begin + 10 * SECOND).await;
+    assert!(star.server.used_memory() <= TOTAL_BYTES as u64, "{}", star.server.used_memory());
+    assert!(open.len() > 5000);
+    for refusal in refused {
+        assert!(matches!(refusal, Err(MethodError::Call { limit: Some(Limit::TotalMemory), .. })));
+    }
+    check_server(star, ()).await;
+    drop(open);
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "runs in a process of its own"]
+async fn quiet_grpc_streams() {
+    let mut star = star(1);
+    star.client().await;
+    serve(&star.last());
+    let client = TestClient::new(Channel::new(&star.server, star.last().address()));
+    let watch = Message { sleep_ms: 1_000_000, ..Message::default() };
+    let mut open = Vec::new();
+    for _ in 0..40 {
+        let download = async |_| client.clone().download(watch.clone()).await.unwrap().into_inner();
+        open.extend(join_all((0..500).map(download)).await);
+    }
+    let next = open.iter_mut().map(|stream| timeout(SECOND, stream.message()));
+    let refusals = Vec::from_iter(join_all(next).await.into_iter().flatten());
+    assert!(refusals.iter().all(|it| it.as_ref().unwrap_err().code() == Code::ResourceExhausted));
+    // Each may receive 16 KiB.
+    let quiet = open.len() - refusals.len();
+    assert!((5000..TOTAL_BYTES / (16 * KIB)).contains(&quiet), "{quiet} are open");
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "runs in a process of its own"]
+async fn unread_feeds() {
+    let mut star = star(1);
+    star.client().await;
+    let publisher = star.last();
+    serve(&publisher);
+    let subscribe = |_| WATCH.subscribe(&star.server, publisher.address(), &(1, 20_000));
+    let open = join_all((0..4000).map(subscribe)).await;
+    sleep(10 * SECOND).await;
+    for subscription in open {
+        assert_eq!(subscription.unwrap().recv().await.unwrap().unwrap().len(), 20_000);
     }
 }
 

@@ -25,7 +25,8 @@ impl Rest {
         continuing: &watch::Receiver<()>,
     ) -> Self {
         match expected.stream.try_recv() {
-            Ok(reader) => Self::Arrived(reader),
+            Ok(Ok(reader)) => Self::Arrived(reader),
+            Ok(Err(refusal)) => Self::Expected(Box::pin(std::future::ready(Err(refusal)))),
             Err(_) => {
                 Self::Expected(Box::pin(arrival(expected, server.clone(), continuing.clone())))
             }
@@ -53,7 +54,7 @@ async fn arrival(
 ) -> Result<FrameReader, CallError> {
     let reason = tokio::select! {
         biased;
-        Ok(reader) = &mut expected.stream => return Ok(reader),
+        Ok(pushed) = &mut expected.stream => return pushed,
         reason = server.core.disconnected() => reason,
         // A connection that delivers nothing for so long has ended, although another may have taken its place.
         () = sleep(2 * server.core.node.config.idle_timeout) => AssociationError::TimedOut,

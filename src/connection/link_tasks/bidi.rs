@@ -94,7 +94,12 @@ async fn serve_stream<L: BackendLink>(
     let (node, name) = (&peer.node, &*arrived.stream.name);
     if let Some(token) = feed::pushed::token_of(name) {
         return match handlers.grpc.awaited.take(peer, token) {
-            Some(caller) => drop(caller.send(feed::pushed::receive(arrived.accept_as_own()))),
+            // Before its call, nothing shows that an RPC will need a stream.
+            Some(caller) if !peer.memory.may_open_stream() => {
+                let _ = caller.send(Err(CallError::TooMany));
+                arrived.stream.refuse(&CallError::TooMany);
+            }
+            Some(caller) => drop(caller.send(Ok(feed::pushed::receive(arrived.accept_as_own())))),
             None => arrived.stream.refuse(&CallError::NoHandler),
         };
     }

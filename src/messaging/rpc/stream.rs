@@ -238,7 +238,6 @@ async fn write_opening(
     bidi::Kind::Bytes(tier).write_into(&mut first);
     // If this fails, the caller learns why from the stream itself.
     let _ = write_all(&mut *raw.send, first.freeze()).await;
-    raw.monitor.charge_unread();
     Ok(())
 }
 
@@ -257,6 +256,8 @@ impl ByteStream {
         let mut raw = RawStream::new(link, (out, arriving));
         // The wire has no reserved tier for streams.
         write_opening(&mut raw, name, &CallContext::new(), Tier::Depth(1)).await?;
+        // The caller sends nothing, so no window is reserved.
+        raw.monitor.charge_unread();
         let owner = Owner::new(&raw, limits.unfinished.subscribe());
         let ties = owner.spawn(peer, (permit, users.subscribe()));
         Ok(Self::new(raw, ties, name.into(), negotiated.sender().for_handler()))

@@ -20,7 +20,7 @@ pub(crate) struct PeerMemory {
     pub(crate) send_buffers: Arc<Holder>,
     /// The items of typed streams that flow control holds back.
     pub(crate) unsent_items: Arc<Holder>,
-    /// The bytes of streams that need no credit and have no reservation, from their arrival until the application has them.
+    /// The first windows of the streams that this node has asked for, and the bytes that have left a window but not reached the application.
     pub(crate) unread: Arc<Holder>,
     pub(crate) gossip: Arc<Holder>,
     pub(crate) tells: Arc<Holder>,

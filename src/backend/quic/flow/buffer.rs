@@ -42,6 +42,7 @@ impl Buffer {
 
     /// Copies the slices into blocks, which frees their packets.
     pub(super) fn compact(&mut self) {
+        let mut compacted = self.len - self.slices.iter().map(Bytes::len).sum::<usize>();
         for slice in self.slices.drain(..) {
             let mut rest = &slice[..];
             while !rest.is_empty() {
@@ -50,8 +51,13 @@ impl Buffer {
                         let len = rest.len().min(block.capacity() - block.len());
                         block.extend_from_slice(&rest[..len]);
                         rest = &rest[len..];
+                        compacted += len;
                     }
-                    None => self.blocks.push_back(BytesMut::with_capacity(BLOCK.min(self.len))),
+                    None => {
+                        // The first blocks double, but together they take no more than a stream's first window.
+                        let capacity = self.len.min(BLOCK - compacted % BLOCK);
+                        self.blocks.push_back(BytesMut::with_capacity(capacity));
+                    }
                 }
             }
         }

@@ -72,17 +72,20 @@ pub(crate) fn receive(mut stream: ByteStream) -> FrameReader {
     reader.zero_copy().of_subscription(&node)
 }
 
+/// The stream, or why this node has refused it.
+type Pushed = Result<FrameReader, CallError>;
+
 /// The tokens of a node's gRPC calls in flight, each with its server.
 #[derive(Default)]
 pub(crate) struct Awaited(
-    DashMap<u64, (Arc<PeerCore>, oneshot::Sender<FrameReader>), foldhash::fast::RandomState>,
+    DashMap<u64, (Arc<PeerCore>, oneshot::Sender<Pushed>), foldhash::fast::RandomState>,
 );
 
 /// An entry in [`Awaited`]. Once it is dropped, the server's stream is refused, which cancels it.
 pub(crate) struct Expected {
     awaited: Arc<Awaited>,
     token: u64,
-    pub(crate) stream: oneshot::Receiver<FrameReader>,
+    pub(crate) stream: oneshot::Receiver<Pushed>,
 }
 
 impl Awaited {
@@ -93,7 +96,7 @@ impl Awaited {
     }
 
     /// Where the stream goes that the peer `from` has pushed under `token`, if it is expected.
-    pub(crate) fn take(&self, from: &PeerCore, token: u64) -> Option<oneshot::Sender<FrameReader>> {
+    pub(crate) fn take(&self, from: &PeerCore, token: u64) -> Option<oneshot::Sender<Pushed>> {
         let entry = self
             .0
             .remove_if(&token, |_, (server, _)| server.public_address() == from.public_address());

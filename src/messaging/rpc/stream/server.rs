@@ -118,7 +118,6 @@ impl<L: BackendLink> Arrived<L> {
     pub(crate) fn accept_as_own(self) -> ByteStream {
         let unfinished = self.incoming.limits().unfinished.subscribe();
         let guard = (self.incoming.peer.memory.own_stream(), unfinished);
-        self.incoming.monitor.charge_unread();
         self.incoming.peer.node.runtime.spawn(self.owner.run().map(|_| drop(guard)));
         self.stream.accept()
     }
