@@ -204,6 +204,12 @@ fn read<T, E: de::Error>(
                 "`{key}`: it must be text or a number, not the boolean `{text}`"
             )));
         }
+        // `1.000` has become 1. With its point back, it is refused where it may mean a thousand.
+        (_, Value::Given(Text { text, form: Form::Fraction }))
+            if matches!(text.parse(), Ok(1..1000_u16)) =>
+        {
+            text + ".0"
+        }
         (_, Value::Given(Text { text, .. })) => text,
     };
     if key == "secret" {
@@ -241,6 +247,7 @@ fn list(text: &str) -> Result<Vec<String>, String> {
 }
 
 fn number<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
+    values::check_point(text)?;
     let number: u64 = text.parse().map_err(|_| "it must be a non-negative integer")?;
     number.try_into().map_err(|_| format!("{number} is too large"))
 }

@@ -33,9 +33,18 @@ pub(crate) fn long_duration(text: &str) -> Result<Duration, String> {
 /// `64`, `4MiB` or `10MB`. A bare `k`, `M` or `G` is binary.
 pub fn size(text: &str) -> Result<u64, String> {
     let text = plain_spaces(text);
+    check_point(&text)?;
     let binary = if text.ends_with(['k', 'K', 'm', 'M', 'g', 'G']) { "iB" } else { "" };
     let parsed = format!("{text}{binary}").parse::<bytesize::ByteSize>();
     parsed.map(|size| size.0).map_err(|_| "expected a size such as 64, 1k or 2MiB".into())
+}
+
+/// Refuses a count such as `1.000`, which many countries read as a thousand.
+pub(crate) fn check_point(text: &str) -> Result<(), String> {
+    if text.contains('.') && matches!(text.parse(), Ok(1.0..1000.0_f64)) {
+        return Err("write the number without a point, which may separate thousands".into());
+    }
+    Ok(())
 }
 
 /// Trims, and replaces no-break spaces, which come with text that is copied from a web page.

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use cluster_quic::{Address, AddressError, Config, InProcessNetwork, Naming, Runtime, Settings};
+use cluster_quic::certs::Naming;
+use cluster_quic::errors::AddressError;
+use cluster_quic::{Address, Config, InProcessNetwork, Runtime, Settings};
 use serde_json::json;
 
 use crate::node::Node;
@@ -63,6 +65,31 @@ fn a_bad_setting_is_named() {
         let error = read(value).unwrap_err();
         assert!(error.contains(words), "{words}: {error}");
     }
+}
+
+#[test]
+fn a_point_that_may_separate_thousands_is_refused() {
+    for line in [
+        "max_peers = 1.000",
+        "max_peers = \"1.000\"",
+        "max_calls = 10.000",
+        "advertise_port = 44.000",
+        "lane_budget = 512.000",
+        "socket_buffer = 212.992",
+        "socket_buffer = \"212.992\"",
+    ] {
+        let (key, _) = line.split_once(' ').unwrap();
+        let error = toml::from_str::<Settings>(line).unwrap_err().to_string();
+        assert!(error.contains(&format!("`{key}`")) && error.contains("thousands"), "{error}");
+    }
+    // Helm writes large integers like this.
+    let text =
+        "total_memory = 2.68435456e+08\nmax_peers = 1e3\nlane_budget = \"1.5MiB\"\nretention = 1.5";
+    let settings: Settings = toml::from_str(text).unwrap();
+    assert_eq!(settings.total_memory, Some(256 << 20));
+    assert_eq!(settings.max_peers, Some(1000));
+    assert_eq!(settings.lane_budget, Some(3 << 19));
+    assert_eq!(settings.retention, Some(Duration::from_millis(1500)));
 }
 
 #[test]
