@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
-use crate::util::text::holds_secret;
+use crate::util::text::{decode_file, holds_secret};
 
 /// The largest file, in bytes. Only revocation lists come near it.
 pub(crate) const MAX_FILE: usize = 16 * 1024 * 1024;
@@ -19,11 +19,16 @@ pub(crate) const MAX_FILE: usize = 16 * 1024 * 1024;
 /// Further problems of a file are not reported.
 const MAX_PROBLEMS: usize = 8;
 
+/// UTF-8 that is decoded as UTF-16 has no ASCII, not even line breaks. The shortest block gives a run of more characters than this.
+const MIN_MISREAD_CHARS: usize = 128;
+
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const DASHES: &str = "-----";
 /// `-----BEGIN` in base64, as a Kubernetes secret holds it.
 const BEGIN_IN_BASE64: &str = "LS0tLS1CRUdJTi";
+
+const BINARY: &str = "a part is binary, probably DER: convert it with `openssl x509 -inform der -in FILE`, or `openssl pkey` likewise. If it is a CRL, it is damaged";
 
 /// How the object identifiers of PKCS #7's content types begin.
 const PKCS7: [u8; 8] = [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x07];
@@ -82,9 +87,15 @@ impl Blocks {
             let disabled = between.ends_with(|c: char| c.is_ascii_alphanumeric());
             rest = blocks.take(block, disabled);
         }
-        blocks.der = rest.len() == text.len() && container(rest).is_none() && looks_like_der(bytes);
-        if !blocks.der {
+        let container = container(bytes);
+        blocks.der = rest.len() == text.len() && container.is_none() && looks_like_der(bytes);
+        if let Some(container) = container {
+            blocks.report(container);
+        } else if !blocks.der {
             blocks.check_between(rest);
+            if bytes.windows(2).any(is_sequence) {
+                blocks.report(BINARY);
+            }
         }
         if rest.contains("Certificate Revocation List (CRL)") {
             blocks.report(
@@ -100,8 +111,6 @@ impl Blocks {
     /// Takes the CRLs in DER, which is how CAs serve them, and returns the rest.
     fn take_der_crls(&mut self, mut bytes: &[u8]) -> Vec<u8> {
         let (mut rest, mut misses) = (Vec::with_capacity(bytes.len()), 0);
-        // These two bytes begin a long sequence, and occur in no UTF-8 text.
-        let is_sequence = |pair: &[u8]| matches!(pair, [0x30, 0x81..=0x84]);
         while misses < MAX_PROBLEMS
             && let Some(start) = bytes.windows(2).position(is_sequence)
         {
@@ -128,10 +137,11 @@ impl Blocks {
         }
     }
 
-    /// Undoes UTF-16 and escaped line breaks, and drops comment lines. Each byte becomes one character.
+    /// Undoes escaped line breaks, and drops comment lines.
     fn normalize(&mut self, bytes: &[u8]) -> String {
-        let text: String =
-            bytes.iter().filter(|byte| **byte != 0).copied().map(char::from).collect();
+        // A comment may have any encoding. PowerShell's `>>` appends UTF-16 to any file, which puts a NUL beside each character.
+        let (Ok(text) | Err(text)) = decode_file(bytes);
+        let text = text.replace('\0', "");
         let text = text.replace("\\n", "\n").replace("\\r", "\n").replace("\\/", "/");
         let is_comment = |line: &&str| {
             // Byte order marks are not ASCII.
@@ -147,7 +157,11 @@ impl Blocks {
                 "a whole block is on a comment line: insert a line break before it, or remove it",
             );
         }
-        lines.concat()
+        let text = lines.concat();
+        if text.split(|c: char| c.is_ascii()).any(|run| run.chars().count() >= MIN_MISREAD_CHARS) {
+            self.report("a part has another encoding than the beginning of the file: save each part as UTF-8, and join them again");
+        }
+        text
     }
 
     /// Takes the block that begins with its label in `text`, and returns what follows it.
@@ -206,7 +220,6 @@ impl Blocks {
     fn check_between(&mut self, text: &str) {
         let is_binary =
             |c: char| c.is_ascii_control() && !c.is_ascii_whitespace() && !"\x1a\x1b".contains(c);
-        let has_sequence = ["0\u{81}", "0\u{82}", "0\u{83}"].iter().any(|der| text.contains(der));
         let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
         let is_bare =
             |word: &str| word.len() >= 60 && word.starts_with('M') && word.bytes().all(is_base64);
@@ -218,10 +231,8 @@ impl Blocks {
         };
         let bare = text.split_whitespace().filter(|word| is_bare(word) && !is_crl(word)).count();
         let lower = text.to_ascii_lowercase();
-        if let Some(container) = container(text) {
-            self.report(container);
-        } else if text.contains(is_binary) || has_sequence {
-            self.report("a part is binary, probably DER: convert it with `openssl x509 -inform der -in FILE`, or `openssl pkey` likewise. If it is a CRL, it is damaged");
+        if text.contains(is_binary) {
+            self.report(BINARY);
         } else if text.contains(BEGIN_IN_BASE64) {
             self.report("a part is PEM in base64: decode it with `base64 -d FILE`");
         } else if text.contains("BEGIN CERTIFICATE") || text.contains(END) || bare > 0 {
@@ -256,16 +267,14 @@ fn decode(text: &str) -> Option<Vec<u8>> {
 }
 
 /// Names a binary container by the object identifier of its content.
-fn container(text: &str) -> Option<&'static str> {
-    match text
-        .split_once(&String::from_iter(PKCS7.map(char::from)))
-        .and_then(|(_, rest)| rest.chars().next())
-    {
-        Some('\x02') => {
+fn container(bytes: &[u8]) -> Option<&'static str> {
+    let identifier = bytes.windows(PKCS7.len() + 1).find(|window| window.starts_with(&PKCS7));
+    match identifier.and_then(<[u8]>::last) {
+        Some(2) => {
             Some("it is PKCS #7: convert it with `openssl pkcs7 -inform der -print_certs -in FILE`")
         }
         Some(_) => Some("it is PKCS #12: convert it with `openssl pkcs12 -noenc -in FILE`"),
-        None if text.starts_with("\u{fe}\u{ed}\u{fe}\u{ed}") => Some(
+        None if bytes.starts_with(&[0xfe, 0xed, 0xfe, 0xed]) => Some(
             "it is a Java key store: convert it with `keytool -importkeystore`, and then `openssl pkcs12`",
         ),
         None => None,
@@ -276,6 +285,11 @@ fn container(text: &str) -> Option<&'static str> {
 fn is_label(text: &str) -> bool {
     let allowed = |byte: u8| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'#' | b'.');
     text.len() <= 40 && text.split(' ').all(|word| word.len() <= 12 && word.bytes().all(allowed))
+}
+
+/// These two bytes begin a long sequence in DER, and occur in no UTF-8 text.
+fn is_sequence(pair: &[u8]) -> bool {
+    matches!(pair, [0x30, 0x81..=0x84])
 }
 
 fn is_one_sequence(der: &[u8]) -> bool {

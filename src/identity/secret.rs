@@ -16,7 +16,7 @@ use super::dev_certs::names::subject_alt_names;
 use super::secret_ca::{CA_NAME, is_from_secret};
 use super::trust::{Bundle, Trust};
 use super::{Identity, IdentityError, Pem, ROLES, backdated, hex, pem, redact, sha256};
-use crate::util::text::SECRET_MARKER;
+use crate::util::text::{SECRET_MARKER, decode_file};
 
 const PREFIX: &str = "cqsecret1_";
 const CHECKSUM_BYTES: usize = 4;
@@ -112,9 +112,9 @@ impl ClusterSecret {
     }
 
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, &'static str> {
-        // ASCII in UTF-16 has a zero beside each character, and its byte order mark is no UTF-8.
-        let bytes = Vec::from_iter(bytes.iter().copied().filter(|byte| *byte != 0));
-        let text = String::from_utf8_lossy(&bytes);
+        // A comment may have any encoding. PowerShell's `>>` appends UTF-16 to any file, which puts a NUL beside each character.
+        let (Ok(text) | Err(text)) = decode_file(bytes);
+        let text = text.replace('\0', "");
         let is_blank = |c: char| c.is_whitespace() || ",\u{feff}\u{fffd}\u{200b}".contains(c);
         let lines = text
             .split(['\n', '\r'])

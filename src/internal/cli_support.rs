@@ -15,8 +15,7 @@ pub use crate::identity::pem::{Blocks, may_hold_key, may_hold_pem, read_file};
 pub use crate::identity::report::{Issuer, Report};
 pub use crate::identity::system_time;
 pub use crate::messaging::handlers::Served;
-pub use crate::util::text::holds_secret;
-pub use crate::util::text::{escape, escape_truncated, needs_escape};
+pub use crate::util::text::{decode_file, escape, escape_truncated, holds_secret, needs_escape};
 pub use crate::wire::address::{GUESSING_SYSTEM, VISITOR_PREFIX};
 pub use crate::wire::call::LIST;
 

@@ -1,9 +1,19 @@
-//! Makes text from a peer safe for logs, errors and terminals.
+//! Decodes text files, and makes text from a peer safe for logs, errors and terminals.
 
+use std::borrow::Cow;
 use std::fmt::{self, Display, Write};
 
 /// The text of an application's error is cut to so many bytes.
 pub(crate) const MAX_ERROR_BYTES: usize = 4096;
+
+/// Decodes a file as UTF-8, or as its byte order mark says. Windows PowerShell and some editors save text as UTF-16.
+///
+/// # Errors
+/// The text with U+FFFD in place of each malformed sequence.
+pub fn decode_file(bytes: &[u8]) -> Result<Cow<'_, str>, Cow<'_, str>> {
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    if is_malformed { Err(text) } else { Ok(text) }
+}
 
 /// Replaces each character that could break a line, drive a terminal or reorder text with its Rust escape, such as
 /// `\n` or `\u{1b}`.

@@ -496,6 +496,11 @@ fn settings_that_a_node_refuses_or_warns_of_fail() {
     }
     dir.write("node.toml", "bind = ':4400'\radvertise_host = 'a.test'\r");
     check(&dir, &["--config", "node.toml"]).expect(0);
+    for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+        let text = "\u{feff}# für b\r\nadvertise_host = 'b.test'\r\n".encode_utf16();
+        dir.write("node.toml", Vec::from_iter(text.flat_map(unit)));
+        wrong(&dir, &["--config", "node.toml"], "names", "does not cover \"b.test\"");
+    }
     dir.write("node.toml", "bind = ':4400'\nretention\u{a0}= '1s'\n");
     check(&dir, &["--config", "node.toml"]).expect(2).says(&["line 2", "no-break space"]);
 }

@@ -35,7 +35,7 @@ fn forms(pem: &str) -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-fn whole(loaded: Result<Identity, cluster_quic::IdentityError>, form: &str) {
+fn whole(loaded: Result<Identity, cluster_quic::errors::IdentityError>, form: &str) {
     let identity = loaded.unwrap_or_else(|error| panic!("{form}: {error}"));
     assert_eq!(identity.warnings(), [""; 0], "{form}");
     identity.check_handshake().unwrap_or_else(|error| panic!("{form}: {error}"));
@@ -57,6 +57,18 @@ fn each_form_loads_in_each_file_and_as_the_second_ca_of_a_bundle() {
         let both = [other.as_bytes(), &bytes].concat();
         whole(Identity::from_pem(leaf.chain.as_bytes(), leaf.key.as_bytes(), &both), form);
     }
+}
+
+#[test]
+fn utf_8_that_was_appended_to_utf_16_is_not_lost_in_silence() {
+    let ca = Ca::new("ca");
+    let leaf = ca.issue(&["a.test"], |_| {});
+    let text = format!("\u{feff}{}", ca.pem());
+    let mut bundle = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+    bundle.extend(ca.revoke(7).bytes());
+    let loaded = Identity::from_pem(leaf.chain.as_bytes(), leaf.key.as_bytes(), &bundle);
+    let error = loaded.unwrap_err().to_string();
+    assert!(error.contains("another encoding"), "{error}");
 }
 
 #[test]

@@ -66,7 +66,8 @@ impl IdentityArgs {
         let failed =
             |why: &dyn std::fmt::Display| Failure::usage(format!("{}: {why}", path.display()));
         let bytes = cli_support::read_file(path).map_err(|error| failed(&error))?;
-        let text = std::str::from_utf8(&bytes).map_err(|_| failed(&"it is not UTF-8"))?;
+        let text = cli_support::decode_file(&bytes)
+            .map_err(|_| failed(&"it is neither UTF-8, nor UTF-16 with a byte order mark"))?;
         if cli_support::may_hold_pem(text.as_bytes()) {
             return Err(failed(&"it contains PEM or key text: use file paths instead"));
         }

@@ -11,11 +11,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use super::DevCertError;
 use crate::identity::redact;
+use crate::util::text::decode_file;
 
 /// The text of a file, or `None` if there is no such file.
 pub(super) fn read(path: &Path) -> Result<Option<String>, DevCertError> {
-    match fs::read_to_string(path) {
-        Ok(text) => Ok(Some(text)),
+    match fs::read(path) {
+        // The parser names what is wrong with a malformed file.
+        Ok(bytes) => Ok(Some(decode_file(&bytes).unwrap_or_else(|text| text).into_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(file_error(path, "read")(error)),
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use cluster_quic::cli_support::escape_truncated;
+use cluster_quic::cli_support::{decode_file, escape_truncated};
 use serde::Serialize;
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::Value;
@@ -43,8 +43,8 @@ pub(super) enum Error {
 
 impl Payload {
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, Error> {
-        let text = decode(bytes).ok_or(Error::Encoding)?;
-        Self::of(serde_json::from_str(text.trim_start_matches('\u{feff}'))?, MAX_DEPTH)
+        let text = decode_file(bytes).map_err(|_| Error::Encoding)?;
+        Self::of(serde_json::from_str(&text)?, MAX_DEPTH)
     }
 
     /// Turns the decimal numbers within these `fields` into `f32`s, or all of them if there is no field.
@@ -139,17 +139,6 @@ fn has_digits(float: impl fmt::LowerExp, text: &str) -> bool {
     let precision = written.len().saturating_sub(1).min(1000);
     let forms = [format!("{float:e}"), format!("{float:.precision$e}")];
     forms.iter().any(|form| digits(form) == written)
-}
-
-/// Windows PowerShell and some editors save text as UTF-16.
-fn decode(bytes: &[u8]) -> Option<String> {
-    let unit = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes.into()).ok(),
-    };
-    let (units, []) = bytes.as_chunks() else { return None };
-    char::decode_utf16(units.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
 }
 
 /// Reads all entries of an object, also those with the same key.
