@@ -8,7 +8,7 @@ mod namesake;
 use std::borrow::Cow;
 
 use cbor4ii::core::{major, marker};
-use serde::de::value::UnitDeserializer;
+use serde::de::value::MapDeserializer;
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, forward_to_deserialize_any};
 
@@ -229,8 +229,11 @@ fn visit_integer<'de, V: Visitor<'de>>(integer: Integer, visitor: V) -> Result<V
     match integer {
         Integer::Positive(n) if n <= u128::from(u64::MAX) => visitor.visit_u64(n as u64),
         Integer::Negative(n) if n >= i128::from(i64::MIN) => visitor.visit_i64(n as i64),
-        // serde's buffers hold 64 bits. An unknown field ignores this placeholder, and a number refuses it.
-        _ if is_buffer::<V::Value>() => visitor.visit_newtype_struct(UnitDeserializer::new()),
+        // serde's buffers hold 64 bits. An unknown field ignores this placeholder, and a known one refuses it, because no type
+        // is a newtype of a map whose key is NaN. A unit would pass for `None`.
+        _ if is_buffer::<V::Value>() => {
+            visitor.visit_newtype_struct(MapDeserializer::new([(f32::NAN, ())].into_iter()))
+        }
         Integer::Positive(n) => visitor.visit_u128(n),
         Integer::Negative(n) => visitor.visit_i128(n),
         Integer::Huge => Err(Integer::too_large()),

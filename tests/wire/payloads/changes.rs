@@ -87,6 +87,25 @@ fn widened_integer() {
 }
 
 #[test]
+fn wide_integer_arrives_or_is_refused_in_any_wrapper() {
+    types! {
+        struct Amount(Option<u128>);
+        struct Debt(Option<i128>);
+        struct Balance(Option<Amount>);
+        struct Marker(());
+        struct Options { limit: Option<u8> }
+        struct Wrapped(Options);
+    }
+    let wide = 1_u128 << 64;
+    assert_eq!(received(Amount(Some(wide))), [Some(Amount(Some(wide))), None]);
+    assert_eq!(received(Debt(Some(i128::MIN))), [Some(Debt(Some(i128::MIN))), None]);
+    let balance = || vec![Balance(Some(Amount(Some(wide))))];
+    assert_eq!(received(balance()), [Some(balance()), None]);
+    is_refused::<Marker>(wide);
+    is_refused::<Wrapped>(wide);
+}
+
+#[test]
 fn renamed_or_removed_field() {
     types! {
         struct V1 { a: u8, b: u8 }
