@@ -9,28 +9,7 @@
 //! the sender that a daemon's `gossip_inbox()` returns, and any `atomr_cluster::RemoteMessageSink`. Addresses convert both ways.
 //! [`upgrade`] moves a running cluster from `TcpClusterTransport` to QUIC.
 //!
-//! These lines change in a program that uses `TcpClusterTransport`:
-//!
-//! ```diff
-//! -let transport = Arc::new(TcpClusterTransport::new(self_addr, bind));
-//! -let address = transport.listen().await?;
-//! +let config = Config::builder(system_name).cluster("shop").bind(bind).build()?;
-//! +let identity = ClusterSecret::from_file("cluster.secret")?.identity(&config)?;
-//! +let transport = Arc::new(ClusterTransport::bind(config, &identity)?);
-//! +let address = atomr_core::actor::Address::from(transport.address());
-//!  let daemon = Arc::new(spawn_daemon(address, transport.clone(), ClusterEventBus::new(), DaemonConfig::default()));
-//! -transport.start(daemon.gossip_inbox(), sink);
-//! +transport.start(daemon.gossip_inbox(), sink)?;
-//! -transport.send_remote(&target, target_path, manifest, payload, sender_path);
-//! +transport.send_remote(&target, target_path, manifest, payload, sender_path)?;
-//! -transport.shutdown().await;
-//! +transport.shutdown(Duration::from_secs(5)).await;
-//! ```
-//!
-//! * `sink` must be typed as `Arc<dyn atomr_cluster::RemoteMessageSink>`. `deliver` may run concurrently for different targets. If
-//!   it blocks, pass `TellSink::from(sink).blocking()`.
-//! * `advertise_host` replaces `with_advertised`.
-//! * To run `RemoteActors` on the same node, pass `remote.or_else(sink)` to `start`, and omit `on_tell_sink`.
+//! `docs/atomr-migration.md` shows the lines that change in a program that uses `TcpClusterTransport`.
 //!
 //! The daemon neither joins through a seed nor detects dead nodes. Use [`join_through`] to join, and [`down_lost_members`] to remove
 //! dead nodes:
