@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use cluster_quic::bench_support::{Cutter, Queue, encode, lane_of};
-use cluster_quic::{ClusterFrame, RemoteTellRef};
+use cluster_quic::raw::{ClusterFrame, RemoteTellRef};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -197,7 +197,8 @@ fn spans(c: &mut Criterion) {
 #[cfg(feature = "metrics")]
 fn report(c: &mut Criterion) {
     use cluster_quic::metrics::{Options, Reporter};
-    use cluster_quic::{ClusterTransport, Config, InProcessNetwork, RecordingSink, gossip_inbox};
+    use cluster_quic::raw::gossip_inbox;
+    use cluster_quic::{ClusterTransport, Config, InProcessNetwork, RecordingSink};
     use metrics_exporter_prometheus::PrometheusBuilder;
 
     const PEERS: usize = 32;

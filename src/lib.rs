@@ -136,9 +136,15 @@ pub use typed::group;
 pub use typed::status;
 pub use typed::{Duplex, Feed, GossipTopic, Method, MethodError, Topic, Upload};
 pub use wire::address::{Address, Incarnation};
-// Released programs import every name from the root. `doc(hidden)` would take those paths out of the public API.
+// Their pages are in the modules below.
 #[doc(no_inline)]
-pub use {certs::*, errors::*, handles::*, observability::*, options::*, raw::*};
+pub use {
+    certs::IdentityFiles,
+    errors::{CallError, ConfigError, DevCertError, HandlerExists, SendError, StreamError},
+    handles::{HandlerId, ItemReceiver, ItemSender, WeakTransport},
+    options::{Runtime, Settings},
+    raw::{Received, RecordingSink, RemoteTell, TellSink},
+};
 
 /// Certificate files, their renewal, and what a peer's certificate says. Start at [`Identity`] or [`DevCa`].
 pub mod certs {

@@ -5,8 +5,9 @@
 use std::fs;
 use std::process::Command;
 
+use cluster_quic::errors::{AssociationError, CertificateProblem, Side};
 use cluster_quic::simulation::unstable::Pipe;
-use cluster_quic::{AssociationError, CertificateProblem, Event, RemoteTell, Side};
+use cluster_quic::{Event, RemoteTell};
 use kit::pki::{Ca, Leaf};
 use kit::{Folder, HOST, Testbed};
 use rand_xoshiro::SplitMix64;

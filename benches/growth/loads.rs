@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use cluster_quic::handles::{Opening, Subscription};
 use cluster_quic::simulation::{Link, Simulation};
-use cluster_quic::{ClusterTransport, Config, Feed, Method, Opening, Subscription};
+use cluster_quic::{ClusterTransport, Config, Feed, Method};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
 use harness::Options;

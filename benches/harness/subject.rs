@@ -4,7 +4,8 @@ use std::ops::Range;
 use std::pin::Pin;
 
 use anyhow::{Result, anyhow};
-use cluster_quic::{Peer, RemoteTellRef};
+use cluster_quic::Peer;
+use cluster_quic::raw::RemoteTellRef;
 
 pub const MANIFEST: &str = "bench";
 

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use bytes::{Bytes, BytesMut};
-use cluster_quic::{Config, Congestion, DevCa, RemoteTellRef, bench_support};
+use cluster_quic::options::Congestion;
+use cluster_quic::raw::RemoteTellRef;
+use cluster_quic::{Config, DevCa, bench_support};
 use harness::{Load, Sending, Subject, target_path, tell};
 use quinn::{Connection, Endpoint, RecvStream, SendStream, TokioRuntime, VarInt};
 use serde::{Deserialize, Serialize};

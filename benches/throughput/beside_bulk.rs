@@ -6,10 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use cluster_quic::{
-    Address, ClusterTransport, Config, DevCa, MAX_FRAME, Peer, RemoteMessageSink, RemoteTellRef,
-    gossip_inbox,
-};
+use cluster_quic::raw::{MAX_FRAME, RemoteMessageSink, RemoteTellRef, gossip_inbox};
+use cluster_quic::{Address, ClusterTransport, Config, DevCa, Peer};
 use harness::target_path;
 use tokio::time::{MissedTickBehavior, interval};
 

@@ -18,10 +18,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use cluster_quic::{
-    Address, ClusterTransport, DevCa, Identity, Peer, RemoteMessageSink, RemoteTellRef,
-    gossip_inbox,
-};
+use cluster_quic::raw::{RemoteMessageSink, RemoteTellRef, gossip_inbox};
+use cluster_quic::{Address, ClusterTransport, DevCa, Identity, Peer};
 use harness::report::{Figure, Report, Table, Target, judged, progress};
 use kit::process;
 use tokio::task::JoinSet;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use anyhow::Result;
+use cluster_quic::raw::{RemoteTellRef, gossip_inbox};
 use cluster_quic::{
     Address, ClusterTransport, Config, ConfigError, DevCa, Identity, InProcessNetwork, Received,
-    RemoteTellRef, gossip_inbox,
 };
 
 use crate::counter::Counter;

@@ -21,14 +21,13 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use cluster_quic::errors::FrameError;
 use cluster_quic::fuzz_support::{
     Cutter, Joiner, Stranger, StrangersStream, control as control_again, control_lane, gossip,
     grpc_part, split, stream, tells,
 };
-use cluster_quic::{
-    Address, ClusterFrame, ClusterTransport, Config, FrameError, Identity, InProcessNetwork,
-    RemoteMessageSink, RemoteTell, RemoteTellRef, gossip_inbox,
-};
+use cluster_quic::raw::{ClusterFrame, RemoteMessageSink, RemoteTellRef, gossip_inbox};
+use cluster_quic::{Address, ClusterTransport, Config, Identity, InProcessNetwork, RemoteTell};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde::{Deserialize, Serialize};
 

@@ -268,7 +268,7 @@ impl Swim {
     }
 
     /// Joins the cluster that `seeds` belong to. Each seed is `host:port` or a full address, and a DNS name may have
-    /// [many records](crate::Seeds). One live seed is enough. The list may include this node, so all nodes can use the same
+    /// [many records](crate::handles::Seeds). One live seed is enough. The list may include this node, so all nodes can use the same
     /// list.
     ///
     /// This method returns at once. To wait until the node has joined, use [`joined`](Self::joined).

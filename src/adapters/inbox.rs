@@ -17,7 +17,7 @@ impl ClusterTransport {
     /// [`FrameRefused`](crate::Event::FrameRefused). That happens if the sender has another type, or if `G` skips an earlier variant.
     ///
     /// `inbox` is the sender of a tokio channel. If you need to know who sent each message, make the inbox with
-    /// [`gossip_inbox`](crate::gossip_inbox) instead. The channel closes when the node has ended.
+    /// [`gossip_inbox`](crate::raw::gossip_inbox) instead. The channel closes when the node has ended.
     ///
     /// ```
     /// # use cluster_quic::{ClusterTransport, Config, InProcessNetwork};

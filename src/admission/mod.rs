@@ -70,7 +70,7 @@
 //! `limits` ties together the state of one peer, and `held` is what an admitted message keeps until it is sent. The decisions
 //! in `rules`, `permits/queue`, `permits/brake`, `permits/estimates` and `transfers/judge` use no clock and no runtime.
 //!
-//! [`Limit`]: crate::Limit
+//! [`Limit`]: crate::errors::Limit
 
 pub(crate) mod backlog;
 pub(crate) mod backstop;

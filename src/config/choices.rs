@@ -58,7 +58,7 @@ pub enum OnExpiry {
     /// together. If connections ended at expiry, one forgotten renewal would disconnect all nodes at the same moment.
     #[default]
     GoOn,
-    /// The connection ends within 250 ms, with [`AssociationError::Certificate`](crate::AssociationError::Certificate). Use
+    /// The connection ends within 250 ms, with [`AssociationError::Certificate`](crate::errors::AssociationError::Certificate). Use
     /// this if your cluster relies on short-lived certificates instead of revocation.
     ///
     /// Renew the certificates early then, and synchronise the clocks.

@@ -88,7 +88,7 @@ pub(crate) struct Driver<B: Backend> {
     evicted: Option<Instant>,
     /// Beats in each [`tick`](Self::tick).
     pulse: Pulse,
-    /// When the peer's [`PeerState`](crate::PeerState) last changed.
+    /// When the peer's [`PeerState`](crate::observability::PeerState) last changed.
     state_since: Instant,
     reachability: Reachability<B::Link>,
     certificates: Certificates,

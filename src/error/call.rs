@@ -36,7 +36,7 @@ pub enum CallError {
         "too many requests in flight: max_calls, max_streams, max_concurrency or total_memory is reached"
     )]
     TooMany,
-    /// The request is too large. A request may have up to [`MAX_FRAME`](crate::MAX_FRAME) bytes. A typed payload must be 16 KiB
+    /// The request is too large. A request may have up to [`MAX_FRAME`](crate::raw::MAX_FRAME) bytes. A typed payload must be 16 KiB
     /// smaller, to leave space for its header.
     #[error(
         "a request of {len} bytes exceeds the limit of {max}: use `open_stream` for larger data"
@@ -63,7 +63,7 @@ pub enum CallError {
     /// The call is nested in more than 16 handlers of calls and byte streams, which suggests a loop.
     #[error("the call is nested in more than {max} handlers", max = crate::wire::bidi::MAX_DEPTH)]
     TooDeep,
-    /// The call was made with [`fail_fast`](crate::MethodCall::fail_fast), and the peer is not
+    /// The call was made with [`fail_fast`](crate::handles::MethodCall::fail_fast), and the peer is not
     /// [reachable](crate::Peer::is_reachable).
     #[error("the peer is unreachable, and {} the call: {reason}", if *.sent { "may have handled" } else { "did not receive" })]
     #[non_exhaustive]

@@ -55,49 +55,15 @@ impl fmt::Display for HandlerId<'_> {
 
 /// The node already has this handler, which the error's message names. To replace a handler,
 /// [remove](crate::ClusterTransport::remove_handler) it first.
-#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a handler is already registered for {}", self.text())]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("a handler is already registered for {handler}")]
 #[non_exhaustive]
 pub struct HandlerExists {
-    /// Inline, because released programs may copy the error.
-    bytes: [u8; CAPACITY],
-    len: u8,
+    handler: String,
 }
-
-const CAPACITY: usize = 103;
 
 impl HandlerExists {
     pub(crate) fn new(id: HandlerId<'_>) -> Self {
-        let mut text = id.to_string();
-        if text.len() > CAPACITY {
-            while text.len() > CAPACITY - '…'.len_utf8() {
-                text.pop();
-            }
-            text.push('…');
-        }
-        let mut bytes = [0; CAPACITY];
-        bytes[..text.len()].copy_from_slice(text.as_bytes());
-        Self { bytes, len: text.len() as u8 }
-    }
-
-    fn text(&self) -> &str {
-        str::from_utf8(&self.bytes[..self.len.into()]).unwrap_or_default()
-    }
-}
-
-impl fmt::Debug for HandlerExists {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "HandlerExists({})", self.text())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn long_name_is_truncated() {
-        let error = HandlerExists::new(HandlerId::Call(&"é".repeat(200))).to_string();
-        assert!(error.contains("the call `éé") && error.ends_with("é…"), "{error}");
+        Self { handler: id.to_string() }
     }
 }

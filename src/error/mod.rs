@@ -189,7 +189,7 @@ pub enum SendError<T> {
         /// Which budget.
         scope: BudgetScope,
     },
-    /// The message is too large. A frame may have up to [`MAX_FRAME`](crate::MAX_FRAME) bytes. A typed payload must be 16 KiB
+    /// The message is too large. A frame may have up to [`MAX_FRAME`](crate::raw::MAX_FRAME) bytes. A typed payload must be 16 KiB
     /// smaller, to leave space for its header.
     #[error(
         "a message of {len} bytes exceeds the limit of {max}: use `open_stream` for larger data"

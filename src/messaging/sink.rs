@@ -215,7 +215,7 @@ impl<G> fmt::Debug for GossipInbox<G> {
 ///
 /// A node that serves a [`GossipTopic`](crate::GossipTopic) keeps reading the lanes, so that a full inbox does not hold up its
 /// topics. It buffers each peer's latest [`gossip_budget`](crate::ConfigBuilder::gossip_budget) bytes of raw gossip, and counts
-/// the older messages that it drops in [`gossip_displaced`](crate::PeerStats::gossip_displaced).
+/// the older messages that it drops in [`gossip_displaced`](crate::observability::PeerStats::gossip_displaced).
 pub fn gossip_inbox<G>(capacity: usize) -> (GossipInbox<G>, mpsc::Receiver<Gossip<G>>) {
     let (sender, receiver) = mpsc::channel(capacity.max(1));
     (GossipInbox(Inbox::Named(sender)), receiver)

@@ -43,7 +43,7 @@ pub(crate) use feed_turns::{FeedTurns, Load, SMALL_BATCH_BYTES};
 pub(crate) use identities::{Identities, Present};
 pub(crate) use subscriptions::{OpenSubscription, Subscriptions};
 
-/// How many events an [`Events`](crate::Events) may lag behind before it misses some.
+/// How many events an [`Events`](crate::observability::Events) may lag behind before it misses some.
 const EVENT_BUFFER: usize = 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -50,8 +50,7 @@ pub(crate) struct Part {
     /// In the last part of a response.
     #[serde(with = "crate::payload::shared_bytes", skip_serializing_if = "Bytes::is_empty")]
     pub(crate) trailers: Bytes,
-    /// In the request of a call: the token under which the server may push further parts. In a response, only a server on
-    /// 0.1.6 sets it: it has further parts, and does not push them.
+    /// In the request of a call: the token under which the server may push further parts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) rest: Option<u64>,
     /// In the response to a call: the server pushes the further parts under the request's token.

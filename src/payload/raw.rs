@@ -108,8 +108,7 @@ fn unmarked(payload: &[u8]) -> Result<&[u8], String> {
         _ if is_typed(payload) => {
             Err("it is a declaration's payload: both nodes must use the declaration".into())
         }
-        _ => Err("it has another encoding: the sender runs release 0.1.6, or has sent plain bytes"
-            .into()),
+        _ => Err("it has another encoding: the sender has sent plain bytes".into()),
     }
 }
 

@@ -220,7 +220,7 @@ impl Peer {
     /// * A dial has failed, the peer has shut down, or it was quarantined, and there has been no connection since.
     ///
     /// Tells to an unreachable peer are still queued, and calls still wait for it unless they
-    /// [fail fast](crate::MethodCall::fail_fast). [`Event::PeerUnreachable`](crate::Event::PeerUnreachable) reports when a peer
+    /// [fail fast](crate::handles::MethodCall::fail_fast). [`Event::PeerUnreachable`](crate::Event::PeerUnreachable) reports when a peer
     /// becomes unreachable.
     ///
     /// Each time this method returns `false`, the node keeps dialling the peer for another
@@ -244,7 +244,7 @@ impl Peer {
     /// restarted since, and its new process is healthy.
     ///
     /// The node closes the association, and reports pending tells as lost
-    /// ([`LostReason::Quarantined`](crate::LostReason::Quarantined)). It refuses tells to the peer, and connections with it,
+    /// ([`LostReason::Quarantined`](crate::observability::LostReason::Quarantined)). It refuses tells to the peer, and connections with it,
     /// until the peer has restarted. It still accepts gossip for the peer, because sending gossip makes the node dial
     /// and so discover the restart. Tells that were already received from the peer are still handled.
     ///
@@ -331,7 +331,8 @@ impl Peer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ClusterTransport, Config, InProcessNetwork, RecordingSink, gossip_inbox};
+    use crate::raw::gossip_inbox;
+    use crate::{ClusterTransport, Config, InProcessNetwork, RecordingSink};
 
     /// A large tell is encoded under its lane's lock, which takes milliseconds for 16 MiB.
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

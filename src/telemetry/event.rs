@@ -156,7 +156,7 @@ pub enum Event {
     /// This node's handler returned an error for a tell, or panicked. The handler still gets the following tells. The sender
     /// reports this tell as lost, with [`LostReason::HandlerFailed`].
     ///
-    /// This event is rate-limited, but [`ReceivedStats::handler_failures`](crate::ReceivedStats) counts every failure.
+    /// This event is rate-limited, but [`ReceivedStats::handler_failures`](crate::observability::ReceivedStats) counts every failure.
     HandlerFailed {
         /// Who sent the tell.
         peer: Address,
@@ -225,7 +225,7 @@ pub enum CertificateOf {
     Peer(Address),
 }
 
-/// What carries a connection's QUIC packets; see [`Tcp`](crate::Tcp).
+/// What carries a connection's QUIC packets; see [`Tcp`](crate::options::Tcp).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Carrier {
@@ -271,7 +271,7 @@ pub enum LostReason {
     /// tells, or its interceptor refused them.
     HandlerFailed,
     /// A message to an atomr actor could not be queued, and its sender cannot be handed an error. It was too large or could not be
-    /// encoded, or this node knows too many peers. [`DeadLetter::cause`](crate::DeadLetter::cause) says which.
+    /// encoded, or this node knows too many peers. [`DeadLetter::cause`](crate::observability::DeadLetter::cause) says which.
     Unsendable,
 }
 

@@ -57,7 +57,7 @@ pub struct PeerStats {
     pub gossip_received: u64,
     /// How many of the received gossip frames were dropped because they could not be decoded, had no handler or were refused.
     pub gossip_refused: u64,
-    /// How many of the received gossip frames were dropped in favour of newer ones, while the [inbox](crate::gossip_inbox) was
+    /// How many of the received gossip frames were dropped in favour of newer ones, while the [inbox](crate::raw::gossip_inbox) was
     /// full or not set.
     pub gossip_displaced: u64,
     /// Calls to and from the peer, and byte streams.

@@ -42,7 +42,7 @@ impl ClusterTransport {
     /// takes.
     ///
     /// By the time this returns, the connection of each refused peer is closed. [`PeerDown`](crate::Event::PeerDown) follows
-    /// with [`NotAllowed`](crate::CertificateProblem::NotAllowed). If a refused peer's connection is just being established or
+    /// with [`NotAllowed`](crate::errors::CertificateProblem::NotAllowed). If a refused peer's connection is just being established or
     /// replaced, it is closed within 250 ms.
     ///
     /// Other peers are not affected. A peer that is newly admitted connects at its next dial.

@@ -97,7 +97,7 @@ impl ClusterTransport {
         self.0.handlers.tells.set(None, Handler::from_blocking(handler, self.threads()))
     }
 
-    /// Like [`on_tell`](Self::on_tell), but with a [`RemoteMessageSink`](crate::RemoteMessageSink) as the handler. This is the
+    /// Like [`on_tell`](Self::on_tell), but with a [`RemoteMessageSink`](crate::raw::RemoteMessageSink) as the handler. This is the
     /// fastest kind of handler, because it borrows each tell. It cannot `await`.
     ///
     /// Prefer a [`Topic`](crate::Topic), unless you need the highest message rate.

@@ -298,7 +298,7 @@ impl ClusterTransport {
         self.0.node.refusals()
     }
 
-    /// [`refused_connections`](Self::refused_connections), by the [kind](crate::AssociationError::kind) of the
+    /// [`refused_connections`](Self::refused_connections), by the [kind](crate::errors::AssociationError::kind) of the
     /// reason.
     pub fn refused_connections_by_kind(&self) -> BTreeMap<&'static str, u64> {
         self.0.node.refusals_by_kind()

@@ -37,7 +37,7 @@ impl ClusterTransport {
     /// because the peer may have a new certificate too. If the peer has none, the connection ends after 250 ms plus one RTT. If
     /// the peer cannot be reached, the connection ends after [`dial_timeout`](crate::ConfigBuilder::dial_timeout). In both
     /// cases the node emits [`PeerDown`](crate::Event::PeerDown) with
-    /// [`AssociationError::Certificate`](crate::AssociationError::Certificate).
+    /// [`AssociationError::Certificate`](crate::errors::AssociationError::Certificate).
     ///
     /// Gossip that is in flight on an old connection may be lost. The in-process backend has no certificates, so nothing is
     /// replaced there.
@@ -105,7 +105,7 @@ impl ClusterTransport {
     }
 
     /// When the node's own certificate expires; `None` on the in-process backend. For the peers' certificates
-    /// see [`PeerStats::certificate_expires`](crate::PeerStats::certificate_expires).
+    /// see [`PeerStats::certificate_expires`](crate::observability::PeerStats::certificate_expires).
     pub fn identity_expires(&self) -> Option<SystemTime> {
         self.node().identities.present().map(|identity| identity.not_after())
     }

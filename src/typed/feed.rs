@@ -48,7 +48,7 @@ use crate::wire::bidi::Tier;
 /// deadline comes first. It also sends up to 1 MiB of further items that are ready, such as those left in a channel. Each item
 /// counts with 64 bytes more than its encoded length. For each subscription, the server waits up to 250 ms for a slow subscriber,
 /// or for a stream that computes its items. Then the subscriber gets an error, and the
-/// [shutdown report](crate::ShutdownReport::interrupted_subscriptions) counts the subscription as interrupted.
+/// [shutdown report](crate::observability::ShutdownReport::interrupted_subscriptions) counts the subscription as interrupted.
 /// To make a shutdown wait for the end of the stream, declare the feed [`finite`](Self::finite).
 ///
 /// The 250 ms count the time that this subscription waits for its stream, its subscriber or the link, and not the server's other work. So on a

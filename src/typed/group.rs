@@ -105,7 +105,7 @@ impl Group {
         Self::with_view(node, move || Arc::clone(&members))
     }
 
-    /// The nodes behind DNS names, each written as `host:port`. The names are resolved every 5 s, as [seeds](crate::Seeds) are.
+    /// The nodes behind DNS names, each written as `host:port`. The names are resolved every 5 s, as [seeds](crate::handles::Seeds) are.
     ///
     /// This returns once each record has been dialled, which takes up to [`dial_timeout`](crate::ConfigBuilder::dial_timeout) if one
     /// is dead or has not started. The group is empty while no name exists, and keeps its members during a DNS outage.

@@ -160,16 +160,17 @@ impl<T> Topic<T> {
     /// confirmed the message, each with the reason. It does not wait for a member that is [unreachable](Peer::is_reachable).
     ///
     /// Unless a member's error [`is_unhandled`](CallError::is_unhandled), that member may have handled the message, or may
-    /// still do so. Three errors have a special meaning here:
+    /// still do so. These errors have a special meaning here:
     ///
     /// * [`Refused`](CallError::Refused): the member's interceptor refused the message. The error holds the interceptor's
     ///   reason.
-    /// * [`Failed`](CallError::Failed): the member does not serve the topic, it cannot decode the message, or its handler
-    ///   failed.
+    /// * [`NoHandler`](CallError::NoHandler): the member does not serve the topic.
+    /// * [`QuestionRefused`](CallError::QuestionRefused): it cannot decode the message.
+    /// * [`Failed`](CallError::Failed): its handler failed.
     /// * [`Cycle`](CallError::Cycle): the member's handler [is waiting for the caller](Peer::flush). For example, the topic's
     ///   own handler broadcasts to a list that includes its own node.
     ///
-    /// A member may report a refusal as `Failed` if another tell fails just before
+    /// A member may report any of the first three as `Failed` if another tell fails just before
     /// or after the message, if the nodes reconnect meanwhile, or if hundreds of tells fail.
     ///
     /// If the message is lost, the next [flush](Peer::flush) to that member also reports the loss.
@@ -352,9 +353,7 @@ pub(crate) fn unconfirmed(why: Unconfirmed, peer: &Peer) -> CallError {
     };
     match reason {
         LostReason::HandlerFailed => match cause.as_deref() {
-            Some(refused @ CallError::Refused(_)) => refused.clone(),
-            // Released programs expect this variant for these causes.
-            Some(cause) => CallError::Failed(cause.to_string()),
+            Some(cause) => cause.clone(),
             None => CallError::Failed("the message was not handled: see the peer's log".into()),
         },
         LostReason::Expired if sent => CallError::DeadlinePassed,

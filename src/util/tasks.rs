@@ -140,7 +140,8 @@ pub(crate) mod tests {
     use std::cell::Cell;
 
     use super::*;
-    use crate::{BindError, ClusterTransport, Config, DevCa, Runtime};
+    use crate::errors::BindError;
+    use crate::{ClusterTransport, Config, DevCa, Runtime};
 
     thread_local! {
         /// How many more times the current thread is refused a new thread.

@@ -30,7 +30,7 @@ pub const MAX_FRAME: usize = 16 * 1024 * 1024;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FrameError {
-    /// The frame is longer than [`MAX_FRAME`](crate::MAX_FRAME).
+    /// The frame is longer than [`MAX_FRAME`](crate::raw::MAX_FRAME).
     #[error("a frame of {len} bytes exceeds the limit of {max}")]
     TooLarge {
         /// Its length in bytes, or more than the limit if encoding stopped there.
@@ -72,7 +72,7 @@ pub enum FrameError {
     #[error("more elements than the frame has bytes for")]
     TooManyElements,
     /// The elements of the content's sequences and maps would take more memory than twice
-    /// [`MAX_FRAME`](crate::MAX_FRAME).
+    /// [`MAX_FRAME`](crate::raw::MAX_FRAME).
     #[error("its elements would take more than {} bytes of memory", 2 * MAX_FRAME)]
     TooMuchMemory,
     /// The value's `Serialize` implementation failed.

@@ -221,7 +221,7 @@ fn ping_and_call_pass_a_forwarded_port() {
         let bind = std::net::SocketAddr::from(([127, 0, 0, 1], kit::free_port()));
         let config =
             Config::builder("demo").bind(bind).advertise_host("127.0.0.9").advertise_port(9);
-        let config = config.tcp(cluster_quic::Tcp::Fallback).build().unwrap();
+        let config = config.tcp(cluster_quic::options::Tcp::Fallback).build().unwrap();
         let node = ClusterTransport::bind(config, &ca.identity(&["127.0.0.9"]).unwrap()).unwrap();
         Method::<u8, u8>::new("double").serve(&node, |_, n| async move { Ok(2 * n) }).unwrap();
         // No node of another test may have the UDP port with this number.

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
-use cluster_quic::{DevCa, DevCertOptions, DevCertificate};
+use cluster_quic::certs::DevCertificate;
+use cluster_quic::{DevCa, DevCertOptions};
 use kit::{Folder, free_port};
 use rustix::process::Signal;
 

@@ -2,7 +2,8 @@
 
 use std::net::{SocketAddr, UdpSocket};
 
-use cluster_quic::{DevCa, DevCertOptions, DevCertificate};
+use cluster_quic::certs::DevCertificate;
+use cluster_quic::{DevCa, DevCertOptions};
 use kit::raw::{ALPN, server_config};
 use quinn::Endpoint;
 

@@ -3,9 +3,9 @@
 use std::net::UdpSocket;
 use std::time::{Duration, SystemTime};
 
+use cluster_quic::errors::AssociationError;
 use cluster_quic::{
-    Address, AssociationError, ClusterTransport, Config, ConfigBuilder, DevCa, DevCertOptions,
-    Event,
+    Address, ClusterTransport, Config, ConfigBuilder, DevCa, DevCertOptions, Event,
 };
 use kit::{Folder, HOST, Log, Node, until};
 #[cfg(target_os = "linux")]

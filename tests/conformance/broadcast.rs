@@ -3,7 +3,8 @@
 use std::future::{pending, ready};
 use std::time::Duration;
 
-use cluster_quic::{CallError, FlushError, RecordingSink, RemoteTell, Topic};
+use cluster_quic::errors::FlushError;
+use cluster_quic::{CallError, RecordingSink, RemoteTell, Topic};
 use futures_util::future::join_all;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -50,7 +51,7 @@ pub(crate) async fn only_its_own_handler_confirms_a_topic(net: impl Net) {
         }
         let to = b.address();
         let failed = NOTE.broadcast(a, [to], &1).await;
-        assert!(matches!(failed[..], [(_, CallError::Failed(_))]), "{kind}: {failed:?}");
+        assert!(matches!(failed[..], [(_, CallError::NoHandler)]), "{kind}: {failed:?}");
         // Raw tells with this manifest still pass, also if they begin like a zlib stream.
         a.tell(to, RemoteTell::new(NOTE.name(), "cbor", [0x01])).unwrap();
         NOTE.tell(a, to, &2).unwrap();

@@ -6,10 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_quic::{
-    AssociationError, CallError, ClusterTransport, MAX_FRAME, Peer, Received, TellSink,
-    gossip_inbox,
-};
+use cluster_quic::errors::AssociationError;
+use cluster_quic::raw::{MAX_FRAME, gossip_inbox};
+use cluster_quic::{CallError, ClusterTransport, Peer, Received, TellSink};
 use tokio::sync::{Barrier, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;

@@ -3,9 +3,8 @@
 use std::future::pending;
 use std::time::Duration;
 
-use cluster_quic::{
-    CallContext, CallError, Duplex, Feed, MAX_FRAME, Method, SendError, Topic, Upload,
-};
+use cluster_quic::raw::MAX_FRAME;
+use cluster_quic::{CallContext, CallError, Duplex, Feed, Method, SendError, Topic, Upload};
 use futures_util::stream;
 use serde_bytes::ByteBuf;
 use tokio::time::{Instant, sleep};

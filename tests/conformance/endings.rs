@@ -4,9 +4,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cluster_quic::errors::{AssociationError, PeerError};
+use cluster_quic::observability::{LostReason, PeerState, ShutdownReport};
+use cluster_quic::raw::gossip_inbox;
 use cluster_quic::{
-    Address, AssociationError, Event, LostReason, Peer, PeerError, PeerState, Received,
-    RecordingSink, RemoteTell, SendError, ShutdownReport, TellSink, gossip_inbox,
+    Address, Event, Peer, Received, RecordingSink, RemoteTell, SendError, TellSink,
 };
 use kit::until;
 use tokio::runtime::Builder;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use cluster_quic::{
-    Address, AssociationError, Event, FlushError, LaneStats, LostReason, PairStats, Peer,
-    PeerState, RecordingSink, RemoteMessageSink, RemoteTellRef, SendError, gossip_inbox,
-};
+use cluster_quic::errors::{AssociationError, FlushError};
+use cluster_quic::observability::{LaneStats, LostReason, PairStats, PeerState};
+use cluster_quic::raw::{RemoteMessageSink, RemoteTellRef, gossip_inbox};
+use cluster_quic::{Address, Event, Peer, RecordingSink, SendError};
 use kit::until;
 
 use crate::harness::{Net, Node, number, tell};

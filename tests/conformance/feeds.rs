@@ -3,9 +3,9 @@
 use std::future::ready;
 use std::time::Duration;
 
-use cluster_quic::{
-    AssociationError, CallError, ClusterTransport, Feed, Method, MethodError, Subscription,
-};
+use cluster_quic::errors::AssociationError;
+use cluster_quic::handles::Subscription;
+use cluster_quic::{CallError, ClusterTransport, Feed, Method, MethodError};
 use futures_util::{StreamExt, stream};
 use tokio::sync::mpsc;
 use tokio::time::sleep;

@@ -3,7 +3,8 @@
 use std::future::ready;
 use std::time::Duration;
 
-use cluster_quic::{ClusterTransport, FlushError, RemoteTell, Topic};
+use cluster_quic::errors::FlushError;
+use cluster_quic::{ClusterTransport, RemoteTell, Topic};
 use futures_util::FutureExt;
 use kit::until;
 use tokio::time::sleep;

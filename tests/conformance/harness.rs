@@ -4,9 +4,11 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use cluster_quic::bench_support::without_call_batches;
+use cluster_quic::options::Tcp;
+use cluster_quic::raw::{RemoteMessageSink, RemoteTellRef};
 use cluster_quic::{
     Address, ClusterTransport, Config, ConfigBuilder, Identity, InProcessNetwork, RecordingSink,
-    RemoteMessageSink, RemoteTell, RemoteTellRef, Tcp,
+    RemoteTell,
 };
 use kit::new_identity;
 use tokio::sync::mpsc;

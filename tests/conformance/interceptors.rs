@@ -5,9 +5,12 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cluster_quic::errors::FlushError;
+use cluster_quic::handles::Intercepted;
+use cluster_quic::raw::RemoteTellRef;
 use cluster_quic::{
-    Address, CallContext, CallError, ClusterTransport, Feed, FlushError, GossipTopic, HandlerId,
-    Intercepted, Method, RemoteTell, RemoteTellRef, TellSink, Topic, Upload,
+    Address, CallContext, CallError, ClusterTransport, Feed, GossipTopic, HandlerId, Method,
+    RemoteTell, TellSink, Topic, Upload,
 };
 use futures_util::stream;
 use kit::{Log, until};

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use cluster_quic::errors::PeerError;
+use cluster_quic::observability::Lane;
+use cluster_quic::raw::{MAX_FRAME, gossip_inbox};
 use cluster_quic::{
-    ClusterTransport, ConfigBuilder, Event, Lane, MAX_FRAME, PeerError, RecordingSink, RemoteTell,
-    SendError, TellSink, gossip_inbox,
+    ClusterTransport, ConfigBuilder, Event, RecordingSink, RemoteTell, SendError, TellSink,
 };
 use kit::until;
 
@@ -22,7 +24,7 @@ fn gated(
 ) -> (
     std::sync::Arc<GateSink>,
     tokio::sync::mpsc::UnboundedReceiver<()>,
-    tokio::sync::mpsc::Receiver<cluster_quic::Gossip<String>>,
+    tokio::sync::mpsc::Receiver<cluster_quic::raw::Gossip<String>>,
 ) {
     let (sink, calls) = GateSink::new();
     let (inbox, gossip) = gossip_inbox(64);
@@ -102,7 +104,7 @@ pub(crate) async fn a_blocked_sink_delays_its_lane_alone(net: impl Net) {
     peer.tell(blocked(0)).unwrap();
     calls.recv().await.unwrap();
     // Targets of the other lanes, and gossip, all pass while the sink blocks.
-    let lanes = |stats: cluster_quic::PeerStats| {
+    let lanes = |stats: cluster_quic::observability::PeerStats| {
         stats.lanes.iter().filter(|(_, lane)| lane.acknowledged_frames > 0).count()
     };
     for n in 0..64 {

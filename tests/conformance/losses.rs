@@ -3,9 +3,9 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_quic::{
-    AssociationError, DeadLetter, Event, FlushError, LostReason, RemoteTell, SendError,
-};
+use cluster_quic::errors::{AssociationError, FlushError};
+use cluster_quic::observability::{DeadLetter, LostReason};
+use cluster_quic::{Event, RemoteTell, SendError};
 use kit::until;
 
 use crate::harness::{Net, Node, number, tell};

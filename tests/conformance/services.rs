@@ -5,9 +5,11 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cluster_quic::errors::FlushError;
+use cluster_quic::handles::RequestKind;
 use cluster_quic::{
-    CallContext, CallError, ClusterTransport, Duplex, Feed, FlushError, GossipTopic, HandlerId,
-    Method, Peer, RemoteTell, RequestKind, StreamError, Topic, Upload, WeakTransport,
+    CallContext, CallError, ClusterTransport, Duplex, Feed, GossipTopic, HandlerId, Method, Peer,
+    RemoteTell, StreamError, Topic, Upload, WeakTransport,
 };
 use futures_util::{FutureExt, StreamExt, stream};
 use tokio::io::AsyncReadExt;
@@ -219,7 +221,7 @@ pub(crate) async fn interceptor_sees_outcomes_and_can_time_out(net: impl Net) {
     let (seen, mut outcomes) = mpsc::unbounded_channel();
     let hook = |limit| {
         let seen = seen.clone();
-        move |request: cluster_quic::Intercepted| {
+        move |request: cluster_quic::handles::Intercepted| {
             let seen = seen.clone();
             async move {
                 let outcome = timeout(limit, request.proceed()).await.map_err(|_| "too slow")?;
@@ -365,7 +367,7 @@ pub(crate) async fn every_handler_is_named_and_removable(net: impl Net) {
         [METHOD.into(), FEED.into(), UPLOAD.into(), DUPLEX.into(), TOPIC.into(), GOSSIP.into()];
     for _ in 0..2 {
         let _told = serve(&b);
-        assert_eq!((set_raw(), ask(&a, &b).await), ([Ok(()); 5], all("nobody")));
+        assert_eq!((set_raw(), ask(&a, &b).await), ([const { Ok(()) }; 5], all("nobody")));
         for (result, id) in set_raw().into_iter().zip(raw) {
             assert!(result.unwrap_err().to_string().ends_with(&id.to_string()));
         }

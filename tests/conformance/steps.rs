@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
+use cluster_quic::handles::Intercepted;
+use cluster_quic::raw::RemoteTellRef;
 use cluster_quic::{
     Address, CallContext, CallError, ClusterTransport, Duplex, Feed, GossipTopic, HandlerId,
-    Intercepted, Method, MethodError, RemoteTell, RemoteTellRef, StreamError, TellSink, Topic,
-    Upload,
+    Method, MethodError, RemoteTell, StreamError, TellSink, Topic, Upload,
 };
 use futures_util::future::join_all;
 use futures_util::stream;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_quic::{MAX_FRAME, RecordingSink, RemoteTell, RemoteTellRef, gossip_inbox};
+use cluster_quic::raw::{MAX_FRAME, RemoteTellRef, gossip_inbox};
+use cluster_quic::{RecordingSink, RemoteTell};
 use serde::{Deserialize, Serialize};
 
 use crate::harness::{Net, Node, tell};
@@ -141,7 +142,10 @@ pub(crate) async fn connecting_waits_for_the_association(net: impl Net) {
     let b = Node::start(net.node("b", |c| c));
     a.to(&b).connect().await.unwrap();
     let stats = a.stats_of(b.address());
-    assert_eq!((stats.state, stats.associations), (cluster_quic::PeerState::Connected, 1));
+    assert_eq!(
+        (stats.state, stats.associations),
+        (cluster_quic::observability::PeerState::Connected, 1)
+    );
     assert_eq!(stats.tells().accepted_frames, 0);
     a.to(&b).connect().await.unwrap();
     let nobody = a.transport.peer(&net.nobody()).unwrap();
@@ -149,7 +153,7 @@ pub(crate) async fn connecting_waits_for_the_association(net: impl Net) {
     assert!(waiting.is_err());
     assert!(nobody.stats().last_error.is_some(), "and says why");
     let (ended, _) = tokio::join!(nobody.connect(), a.transport.shutdown(Duration::from_secs(1)));
-    assert_eq!(ended, Err(cluster_quic::PeerError::ShuttingDown));
+    assert_eq!(ended, Err(cluster_quic::errors::PeerError::ShuttingDown));
 }
 
 pub(crate) async fn flush_without_tells_is_done_at_once(net: impl Net) {

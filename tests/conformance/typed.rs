@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
+use cluster_quic::errors::FlushError;
 use cluster_quic::{
-    CallError, ClusterTransport, Event, Feed, FlushError, GossipTopic, Method, MethodError,
-    Received, RecordingSink, RemoteTell, SendError, Topic,
+    CallError, ClusterTransport, Event, Feed, GossipTopic, Method, MethodError, Received,
+    RecordingSink, RemoteTell, SendError, Topic,
 };
 use futures_util::{StreamExt, stream};
 use kit::until;
@@ -321,11 +322,11 @@ pub(crate) async fn a_broadcast_names_the_members_that_have_not_handled_it(net: 
         [net.nobody(), a.address().clone(), unaware.address().clone(), b.address().clone()];
     let failed = NOTE.broadcast(&a, &members, &1).await;
     assert_eq!(handled.load(SeqCst), 2);
-    let expected = matches!(&failed[..], [(one, CallError::Unreachable { .. }), (two, CallError::Failed(_))]
+    let expected = matches!(&failed[..], [(one, CallError::Unreachable { .. }), (two, CallError::QuestionRefused(_))]
         if [one, two] == [&members[0], &members[2]]);
     assert!(expected, "{failed:?}");
     let unknown = Topic::<()>::new("unknown").broadcast(&a, [b.address()], &()).await;
-    assert!(matches!(unknown[..], [(_, CallError::Failed(_))]), "{unknown:?}");
+    assert!(matches!(unknown[..], [(_, CallError::NoHandler)]), "{unknown:?}");
 }
 
 pub(crate) async fn a_handler_that_broadcasts_to_its_own_lane_gets_a_cycle_at_once(net: impl Net) {

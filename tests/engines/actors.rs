@@ -7,7 +7,8 @@ use atomr_cluster::{ClusterEventBus, DaemonConfig, Member, RemoteMessageSink, sp
 use atomr_core::actor::{Actor, ActorPath, ActorRef, ActorSystem, Address, Context, Props};
 use atomr_core::prelude::async_trait;
 use cluster_quic::atomr::{RemoteActors, SelectionError, join_through, remote_sender};
-use cluster_quic::{ClusterTransport, Config, Event, InProcessNetwork, LostReason, RemoteTell};
+use cluster_quic::observability::LostReason;
+use cluster_quic::{ClusterTransport, Config, Event, InProcessNetwork, RemoteTell};
 use kit::new_identity;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
@@ -99,7 +100,10 @@ async fn next(results: &mut mpsc::UnboundedReceiver<Got>) -> Got {
     timeout(LIMIT, results.recv()).await.expect("in time").expect("an actor")
 }
 
-async fn event(events: &mut cluster_quic::Events, is: impl Fn(&Event) -> bool) -> Event {
+async fn event(
+    events: &mut cluster_quic::observability::Events,
+    is: impl Fn(&Event) -> bool,
+) -> Event {
     timeout(LIMIT, kit::event(events, |event| is(event).then(|| event.clone())))
         .await
         .expect("in time")

@@ -10,9 +10,9 @@ use atomr_cluster::{
 };
 use atomr_core::actor::Address as AtomrAddress;
 use cluster_quic::atomr::{JoinError, down_lost_members, join_through};
+use cluster_quic::errors::AssociationError;
 use cluster_quic::{
-    AssociationError, ClusterTransport, Config, ConfigBuilder, DevCa, Event, Identity,
-    InProcessNetwork, RemoteTell,
+    ClusterTransport, Config, ConfigBuilder, DevCa, Event, Identity, InProcessNetwork, RemoteTell,
 };
 use kit::{Folder, free_port, identity};
 

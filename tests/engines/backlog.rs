@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cluster_quic::{
-    Address, ClusterTransport, Config, Identity, Peer, RemoteMessageSink, RemoteTell, RemoteTellRef,
-};
+use cluster_quic::raw::{RemoteMessageSink, RemoteTellRef};
+use cluster_quic::{Address, ClusterTransport, Config, Identity, Peer, RemoteTell};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 

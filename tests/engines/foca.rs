@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::foca::{Change, Changes, NodeId, Swim, lan};
+use cluster_quic::raw::gossip_inbox;
 use cluster_quic::{
     Address, ClusterTransport, Config, GossipTopic, Identity, InProcessNetwork, Incarnation,
-    RecordingSink, RemoteTell, SendError, TellSink, gossip_inbox,
+    RecordingSink, RemoteTell, SendError, TellSink,
 };
 use foca::{Codec, Header, Message, PostcardCodec};
 use kit::{Folder, identity};

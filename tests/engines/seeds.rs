@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use chitchat::{ChitchatConfig, spawn_chitchat};
 use cluster_quic::chitchat::{ChitchatTransport, stay_joined};
+use cluster_quic::errors::AssociationError;
 use cluster_quic::foca::{Swim, lan};
 use cluster_quic::simulation::Simulation;
 use cluster_quic::simulation::unstable::{Pipe, PipeId};
 use cluster_quic::{
-    AssociationError, ClusterTransport, Config, ConfigBuilder, DevCa, Event, Identity,
-    InProcessNetwork,
+    ClusterTransport, Config, ConfigBuilder, DevCa, Event, Identity, InProcessNetwork,
 };
 use kit::until;
 use tokio::time::{sleep, timeout};

@@ -16,7 +16,8 @@ use atomr_cluster::{
 use atomr_core::actor::Address;
 use cluster_quic::atomr::join_through;
 use cluster_quic::atomr::upgrade::{BothTransports, UpgradeError};
-use cluster_quic::{BindError, Config, Identity};
+use cluster_quic::errors::BindError;
+use cluster_quic::{Config, Identity};
 use kit::new_identity;
 use tokio::runtime::Runtime;
 

@@ -2,12 +2,11 @@
 
 use std::error::Error;
 
+use cluster_quic::errors::{AssociationError, ConnectError};
 use cluster_quic::metrics::{Options, Reporter};
+use cluster_quic::observability::PeerState;
 use cluster_quic::tonic::{Endpoint, Timeout, serve, serve_routes};
-use cluster_quic::{
-    AssociationError, CallError, ClusterSecret, ClusterTransport, Config, ConnectError, DevCa,
-    HandlerId, Method, PeerState,
-};
+use cluster_quic::{CallError, ClusterSecret, ClusterTransport, Config, DevCa, HandlerId, Method};
 use interop::TestClient;
 use tokio::time::Instant;
 use tonic::Code;

@@ -4,9 +4,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use cluster_quic::group::Group;
+use cluster_quic::handles::RequestKind;
 use cluster_quic::simulation::Link;
 use cluster_quic::tonic::{Channel, serve};
-use cluster_quic::{CallContext, ClusterTransport, Config, HandlerId, Peer, RequestKind};
+use cluster_quic::{CallContext, ClusterTransport, Config, HandlerId, Peer};
 use futures_util::future::try_join_all;
 use futures_util::stream::{iter, repeat};
 use interop::TestClient;
@@ -141,7 +142,7 @@ async fn node_serves_itself_and_each_rpc_passes_the_interceptors_once() {
     serve(b, note_caller.named_layer(service(server))).unwrap();
     for caller in [a, b] {
         let (sender, mut paths) = mpsc::unbounded_channel();
-        let hook = move |request: cluster_quic::Intercepted| {
+        let hook = move |request: cluster_quic::handles::Intercepted| {
             assert_eq!(request.kind(), RequestKind::Grpc);
             assert!(request.handler().is_none_or(|id| id == HandlerId::Grpc("interop.Test")));
             sender.send(request.name().to_owned()).unwrap();

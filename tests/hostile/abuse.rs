@@ -3,9 +3,9 @@
 use std::future::pending;
 use std::time::{Duration, Instant};
 
-use cluster_quic::{
-    AssociationError, ClusterFrame, ClusterTransport, Config, RecordingSink, gossip_inbox,
-};
+use cluster_quic::errors::AssociationError;
+use cluster_quic::raw::{ClusterFrame, gossip_inbox};
+use cluster_quic::{ClusterTransport, Config, RecordingSink};
 use kit::until;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;

@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use cluster_quic::{
-    Address, ClusterTransport, Config, FlushError, InProcessNetwork, RecordingSink,
-    RemoteMessageSink, RemoteTellRef, gossip_inbox,
-};
+use cluster_quic::errors::FlushError;
+use cluster_quic::raw::{RemoteMessageSink, RemoteTellRef, gossip_inbox};
+use cluster_quic::{Address, ClusterTransport, Config, InProcessNetwork, RecordingSink};
 use kit::LIMIT;
 use tokio::task::JoinSet;
 

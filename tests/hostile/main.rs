@@ -10,7 +10,8 @@ mod victim;
 
 use std::time::{Duration, Instant};
 
-use cluster_quic::{AssociationError, ClusterFrame};
+use cluster_quic::errors::AssociationError;
+use cluster_quic::raw::ClusterFrame;
 use kit::until;
 use victim::*;
 

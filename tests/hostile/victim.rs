@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cluster_quic::{
-    AssociationError, ClusterTransport, Config, DevCa, Event, Events, RecordingSink, RemoteTell,
-    gossip_inbox,
-};
+use cluster_quic::errors::AssociationError;
+use cluster_quic::observability::Events;
+use cluster_quic::raw::gossip_inbox;
+use cluster_quic::{ClusterTransport, Config, DevCa, Event, RecordingSink, RemoteTell};
 pub(crate) use kit::HOST;
 use kit::raw::{self, ALPN, client_config};
 pub(crate) use kit::raw::{Hello, Link, TELL, encode, framed};

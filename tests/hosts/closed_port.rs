@@ -6,10 +6,10 @@ use std::process::Stdio;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use cluster_quic::{
-    AssociationError, CallError, ClusterSecret, ClusterTransport, ConfigBuilder, Peer, PeerState,
-    Tcp,
-};
+use cluster_quic::errors::AssociationError;
+use cluster_quic::observability::PeerState;
+use cluster_quic::options::Tcp;
+use cluster_quic::{CallError, ClusterSecret, ClusterTransport, ConfigBuilder, Peer};
 use kit::hosts::{Host, Lan, ipv4, ipv6};
 use kit::process::{Process, child};
 use rustix::process::Signal;

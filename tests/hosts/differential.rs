@@ -12,7 +12,8 @@ use std::sync::Mutex;
 use std::thread::{scope, sleep};
 use std::time::Duration;
 
-use cluster_quic::{Carrier, Tcp};
+use cluster_quic::observability::Carrier;
+use cluster_quic::options::Tcp;
 use kit::Random;
 use kit::hosts::{Lan, ipv4};
 use tokio::io::{AsyncWriteExt, copy, sink};

@@ -5,9 +5,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use cluster_quic::errors::AssociationError;
 use cluster_quic::group::Group;
 use cluster_quic::tonic::Channel;
-use cluster_quic::{AssociationError, CallError, ClusterTransport};
+use cluster_quic::{CallError, ClusterTransport};
 use futures_util::future::{BoxFuture, FutureExt};
 use interop::{Message, TestClient};
 use kit::hosts::{Lan, ipv4};

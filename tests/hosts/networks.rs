@@ -3,7 +3,9 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::time::Duration;
 
-use cluster_quic::{Address, AssociationError, ClusterTransport, Congestion, Event, Peer, Tcp};
+use cluster_quic::errors::AssociationError;
+use cluster_quic::options::{Congestion, Tcp};
+use cluster_quic::{Address, ClusterTransport, Event, Peer};
 use kit::hosts::{Host, Lan, ipv4};
 use kit::{Log, until};
 

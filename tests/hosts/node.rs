@@ -4,10 +4,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use cluster_quic::{
-    BindError, ByteStream, ClusterTransport, Config, ConfigBuilder, DevCa, Gossip, Identity, Peer,
-    RemoteTellRef, gossip_inbox,
-};
+use cluster_quic::errors::BindError;
+use cluster_quic::raw::{Gossip, RemoteTellRef, gossip_inbox};
+use cluster_quic::{ByteStream, ClusterTransport, Config, ConfigBuilder, DevCa, Identity, Peer};
 use kit::hosts::Host;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Runtime;

@@ -3,8 +3,9 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use cluster_quic::observability::PeerState;
 use cluster_quic::tonic::{Channel, Endpoint};
-use cluster_quic::{ClusterSecret, ClusterTransport, PeerState};
+use cluster_quic::{ClusterSecret, ClusterTransport};
 use futures_util::future::join_all;
 use interop::{Message, TestClient};
 use kit::hosts::{Host, Lan, ipv4};

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use cluster_quic::Congestion;
+use cluster_quic::options::Congestion;
 use kit::hosts::{Host, Lan, ipv4, ipv6};
 use socket2::{Domain, Socket, Type};
 

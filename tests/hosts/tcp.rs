@@ -8,8 +8,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use cluster_quic::bench_support::large_packets_from;
-use cluster_quic::observability::LargePackets;
-use cluster_quic::{Carrier, Event, Tcp, Topic};
+use cluster_quic::observability::{Carrier, LargePackets};
+use cluster_quic::options::Tcp;
+use cluster_quic::{Event, Topic};
 use futures_util::FutureExt;
 use kit::hosts::{Host, Lan, ipv4};
 use tokio::io::{AsyncWriteExt, copy, sink};

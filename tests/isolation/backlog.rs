@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_quic::Peer;
+use cluster_quic::raw::MAX_FRAME;
 use cluster_quic::simulation::unstable::Pipe;
-use cluster_quic::{MAX_FRAME, Peer};
 use kit::until;
 use tokio::time::Instant;
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::bench_support::lane_of;
+use cluster_quic::raw::{Gossip, RemoteMessageSink, RemoteTellRef, gossip_inbox};
 use cluster_quic::simulation::Simulation;
 use cluster_quic::simulation::unstable::{Pipe, PipeId};
 use cluster_quic::{
-    Address, ClusterTransport, Config, ConfigBuilder, DevCa, Gossip, Identity, Peer,
-    RemoteMessageSink, RemoteTellRef, TellSink, gossip_inbox,
+    Address, ClusterTransport, Config, ConfigBuilder, DevCa, Identity, Peer, TellSink,
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_quic::{AssociationError, Congestion};
+use cluster_quic::errors::AssociationError;
+use cluster_quic::options::Congestion;
 use kit::crowd::{Crowd, Outcome, Topology};
 
 async fn flood(

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use cluster_quic::{Peer, RemoteTellRef};
+use cluster_quic::Peer;
+use cluster_quic::raw::RemoteTellRef;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, interval, sleep_until};
 

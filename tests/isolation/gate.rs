@@ -3,7 +3,8 @@
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
-use cluster_quic::{Address, RemoteMessageSink, RemoteTellRef, TellSink};
+use cluster_quic::raw::{RemoteMessageSink, RemoteTellRef};
+use cluster_quic::{Address, TellSink};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 

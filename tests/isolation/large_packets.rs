@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::bench_support::large_packets_from;
-use cluster_quic::observability::LargePackets;
+use cluster_quic::errors::AssociationError;
+use cluster_quic::observability::{LargePackets, LinkStats};
 use cluster_quic::simulation::unstable::{Pipe, PipeId};
-use cluster_quic::{AssociationError, ConfigBuilder, LinkStats, Peer};
+use cluster_quic::{ConfigBuilder, Peer};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -265,7 +266,7 @@ async fn a_total_leaves_them_on() {
 async fn either_node_can_turn_them_off() {
     let off: [fn(ConfigBuilder) -> _; 2] = [
         |config| config.large_packets(false),
-        |config| config.key_log(cluster_quic::KeyLog::new(|_| {})),
+        |config| config.key_log(cluster_quic::certs::KeyLog::new(|_| {})),
     ];
     for adapt in off.into_iter().flat_map(|off| [[off, |config| config], [|config| config, off]]) {
         let flood = Flood::new(&lan(), adapt).await;

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use cluster_quic::options::CustomSocket;
 use cluster_quic::simulation::unstable::{Network, Pipe};
-use cluster_quic::{ClusterTransport, Config, CustomSocket, DevCa};
+use cluster_quic::{ClusterTransport, Config, DevCa};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 

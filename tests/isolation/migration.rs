@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_quic::errors::AssociationError;
+use cluster_quic::observability::LinkStats;
+use cluster_quic::options::{Congestion, CustomSocket};
 use cluster_quic::simulation::unstable::{Network, Pipe, PipeId};
-use cluster_quic::{
-    AssociationError, ByteStream, CallError, ClusterTransport, Config, Congestion, CustomSocket,
-    Event, LinkStats, Peer, RemoteTell,
-};
+use cluster_quic::{ByteStream, CallError, ClusterTransport, Config, Event, Peer, RemoteTell};
 use kit::until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;

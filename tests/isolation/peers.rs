@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_quic::RemoteTellRef;
+use cluster_quic::raw::RemoteTellRef;
 use cluster_quic::simulation::unstable::Pipe;
 use kit::until;
 use tokio::time::{Instant, timeout};

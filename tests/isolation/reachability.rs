@@ -4,8 +4,10 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_quic::errors::AssociationError;
+use cluster_quic::observability::Events;
 use cluster_quic::simulation::unstable::{Jitter, Pipe};
-use cluster_quic::{AssociationError, CallError, Event, Events, Peer};
+use cluster_quic::{CallError, Event, Peer};
 use kit::until;
 use tokio::time::{Instant, sleep, timeout};
 

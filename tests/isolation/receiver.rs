@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use cluster_quic::{Event, Peer, Received, RemoteTellRef, TellSink};
+use cluster_quic::raw::RemoteTellRef;
+use cluster_quic::{Event, Peer, Received, TellSink};
 use kit::until;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, advance, pause, resume, sleep, sleep_until, timeout};

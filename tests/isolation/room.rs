@@ -62,7 +62,8 @@ async fn a_small_tell_on_an_idle_lane_is_always_taken() {
     let targets = targets(&peer);
     let (idle, busy) = targets.split_first().unwrap();
     for target in busy {
-        peer.tell(cluster_quic::RemoteTellRef { manifest: "block", ..tell(target, &[]) }).unwrap();
+        peer.tell(cluster_quic::raw::RemoteTellRef { manifest: "block", ..tell(target, &[]) })
+            .unwrap();
     }
     hold.blocks(busy.len()).await;
     fill(&peer, busy, 1000);

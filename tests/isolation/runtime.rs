@@ -2,7 +2,8 @@
 
 use std::sync::{Arc, Mutex, mpsc};
 
-use cluster_quic::{Address, ConfigBuilder, RemoteMessageSink, RemoteTellRef, Runtime};
+use cluster_quic::raw::{RemoteMessageSink, RemoteTellRef};
+use cluster_quic::{Address, ConfigBuilder, Runtime};
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 

@@ -4,9 +4,10 @@
 
 use std::time::Duration;
 
+use cluster_quic::observability::Events;
 use cluster_quic::simulation::Simulation;
 use cluster_quic::simulation::unstable::Pipe;
-use cluster_quic::{ByteStream, ClusterTransport, Config, DevCa, Event, Events, Peer, Received};
+use cluster_quic::{ByteStream, ClusterTransport, Config, DevCa, Event, Peer, Received};
 use kit::trickle::{seeded, trickle};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;

@@ -6,8 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster_quic::errors::PeerError;
+use cluster_quic::raw::MAX_FRAME;
 use cluster_quic::simulation::unstable::Pipe;
-use cluster_quic::{ByteStream, CallError, MAX_FRAME, Peer, PeerError, Received};
+use cluster_quic::{ByteStream, CallError, Peer, Received};
 use tokio::io::AsyncWriteExt;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

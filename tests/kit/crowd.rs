@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cluster_quic::errors::AssociationError;
+use cluster_quic::options::Congestion;
 use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::simulation::{Link, Simulation};
-use cluster_quic::{
-    AssociationError, ClusterTransport, Config, Congestion, Event, GossipTopic, RemoteTell,
-};
+use cluster_quic::{ClusterTransport, Config, Event, GossipTopic, RemoteTell};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 

@@ -1,6 +1,8 @@
 //! Waiting for an event.
 
-use cluster_quic::{AssociationError, Event, Events};
+use cluster_quic::Event;
+use cluster_quic::errors::AssociationError;
+use cluster_quic::observability::Events;
 use tokio::time::timeout;
 
 use crate::until::LIMIT;

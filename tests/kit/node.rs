@@ -5,9 +5,12 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_quic::errors::AssociationError;
+use cluster_quic::observability::{Events, PeerStats};
+use cluster_quic::raw::{Gossip, gossip_inbox};
 use cluster_quic::{
-    Address, AssociationError, ClusterTransport, ConfigBuilder, Event, Events, Gossip, Identity,
-    InProcessNetwork, Peer, PeerStats, RecordingSink, gossip_inbox,
+    Address, ClusterTransport, ConfigBuilder, Event, Identity, InProcessNetwork, Peer,
+    RecordingSink,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -2,7 +2,9 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use cluster_quic::{DevCertificate, Identity, IdentityError};
+use cluster_quic::Identity;
+use cluster_quic::certs::DevCertificate;
+use cluster_quic::errors::IdentityError;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
     IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType, SigningKey,

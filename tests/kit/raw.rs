@@ -5,8 +5,9 @@ mod link;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use cluster_quic::RemoteTell;
+use cluster_quic::raw::ClusterFrame;
 use cluster_quic::simulation::unstable::Network;
-use cluster_quic::{ClusterFrame, RemoteTell};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
     ClientConfig, Connection, ConnectionError, Endpoint, ServerConfig, TokioRuntime,

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use cluster_quic::certs::Naming;
+use cluster_quic::errors::{AssociationError, BindError, CertificateProblem, Side};
 use cluster_quic::simulation::unstable::Pipe;
-use cluster_quic::{
-    AssociationError, BindError, CertificateProblem, ClusterTransport, Config, ConfigBuilder,
-    Event, Identity, Naming, Peer, Side,
-};
+use cluster_quic::{ClusterTransport, Config, ConfigBuilder, Event, Identity, Peer};
 use kit::pki::Ca;
 use kit::{HOST, Testbed, event, until};
 use tokio::sync::mpsc;

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use cluster_quic::errors::AssociationError;
 use cluster_quic::simulation::Simulation;
 use cluster_quic::simulation::unstable::Pipe;
-use cluster_quic::{AssociationError, Config, RemoteTell};
+use cluster_quic::{Config, RemoteTell};
 use kit::new_identity;
 use tokio::time::{Instant, sleep};
 

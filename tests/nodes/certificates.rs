@@ -2,10 +2,8 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use cluster_quic::{
-    Address, AssociationError, BindError, CertificateProblem, ClusterTransport, Config,
-    ConfigBuilder, DevCa, Event, Identity, Side,
-};
+use cluster_quic::errors::{AssociationError, BindError, CertificateProblem, Side};
+use cluster_quic::{Address, ClusterTransport, Config, ConfigBuilder, DevCa, Event, Identity};
 use kit::{HOST, until};
 
 use crate::node::{self, DAY, Node, problem, tell};

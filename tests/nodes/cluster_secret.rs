@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use cluster_quic::certs::Naming;
+use cluster_quic::errors::{CertificateProblem, IdentityError, Side};
+use cluster_quic::options::OnExpiry;
 use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{
-    CertificateProblem, ClusterSecret, Config, DevCa, Duplex, Event, Identity, IdentityError,
-    ItemReceiver, ItemSender, Method, MethodError, Naming, OnExpiry, Settings, Side,
+    ClusterSecret, Config, DevCa, Duplex, Event, Identity, ItemReceiver, ItemSender, Method,
+    MethodError, Settings,
 };
 use kit::{Folder, HOST, Log, Testbed};
 use serde_json::json;

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use cluster_quic::certs::IdentityWatch;
+use cluster_quic::errors::{BindError, CertificateProblem, IdentityError, Side};
 use cluster_quic::simulation::unstable::Pipe;
-use cluster_quic::{
-    BindError, CertificateProblem, Config, Event, Identity, IdentityError, IdentityFiles,
-    IdentityWatch, Side,
-};
+use cluster_quic::{Config, Event, Identity, IdentityFiles};
 use kit::pki::{Ca, Leaf};
 use kit::{Folder, HOST, Testbed, until};
 use rcgen::{BasicConstraints, CertificateParams, DnType, DnValue, IsCa, KeyPair, date_time_ymd};

@@ -1,7 +1,8 @@
 //! Nodes with the application's own provider of rustls.
 
+use cluster_quic::certs::KeyLog;
 use cluster_quic::simulation::unstable::Pipe;
-use cluster_quic::{ClusterTransport, Config, Event, KeyLog};
+use cluster_quic::{ClusterTransport, Config, Event};
 use kit::pki::Ca;
 use kit::{HOST, Testbed, event};
 use rustls::SupportedCipherSuite;

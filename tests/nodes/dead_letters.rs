@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_quic::{ClusterTransport, Config, InProcessNetwork, LostReason, Topic};
+use cluster_quic::observability::LostReason;
+use cluster_quic::{ClusterTransport, Config, InProcessNetwork, Topic};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::sleep;
 

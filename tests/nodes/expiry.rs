@@ -2,10 +2,11 @@
 
 use std::time::{Duration, SystemTime};
 
+use cluster_quic::errors::{AssociationError, CertificateProblem, Side};
+use cluster_quic::observability::{CertificateOf, PeerState};
+use cluster_quic::options::OnExpiry;
 use cluster_quic::simulation::unstable::Pipe;
-use cluster_quic::{
-    AssociationError, CertificateOf, CertificateProblem, DevCa, Event, OnExpiry, PeerState, Side,
-};
+use cluster_quic::{DevCa, Event};
 use kit::{Testbed, down, until};
 use tokio::time::sleep;
 

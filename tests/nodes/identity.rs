@@ -4,7 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use cluster_quic::{DevCa, DevCertError, DevCertOptions, Identity, IdentityError};
+use cluster_quic::errors::IdentityError;
+use cluster_quic::{DevCa, DevCertError, DevCertOptions, Identity};
 use kit::Folder;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -354,7 +355,7 @@ fn with(options: &DevCertOptions) -> Result<Identity, IdentityError> {
     Identity::from_pem(issued.chain.as_bytes(), issued.key.as_bytes(), ca.certificate().as_bytes())
 }
 
-fn written() -> (Folder, cluster_quic::DevFiles) {
+fn written() -> (Folder, cluster_quic::certs::DevFiles) {
     let dir = Folder::new();
     let ca = DevCa::load_or_create(&*dir).unwrap();
     let files = ca.write_to(&*dir, "node-a", &["a.test"]).unwrap();

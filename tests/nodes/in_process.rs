@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
+use cluster_quic::errors::AssociationError;
+use cluster_quic::observability::{LostReason, PeerState};
 use cluster_quic::{
-    Address, AssociationError, ClusterTransport, Config, ConfigBuilder, Event, InProcessNetwork,
-    Incarnation, LostReason, PeerState, SendError, TellSink,
+    Address, ClusterTransport, Config, ConfigBuilder, Event, InProcessNetwork, Incarnation,
+    SendError, TellSink,
 };
 use kit::until;
 use tokio::time::{Instant, sleep, timeout};
@@ -395,7 +397,7 @@ fn a_sink_that_blocks_keeps_no_program_from_ending() {
         let a = node(&network, "a");
         let b = ClusterTransport::in_process(config, &network, "b").unwrap();
         let (called, mut calls) = tokio::sync::mpsc::unbounded_channel();
-        let sink = move |_: &cluster_quic::Address, _: cluster_quic::RemoteTellRef<'_>| {
+        let sink = move |_: &cluster_quic::Address, _: cluster_quic::raw::RemoteTellRef<'_>| {
             let _ = called.send(());
             std::thread::sleep(Duration::from_secs(60));
         };

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use cluster_quic::{Config, KeyLog};
+use cluster_quic::Config;
+use cluster_quic::certs::KeyLog;
 use kit::process::child;
 use kit::{Folder, LIMIT, Log, new_identity};
 use tokio::time::timeout;

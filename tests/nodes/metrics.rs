@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
+use cluster_quic::errors::FlushError;
 use cluster_quic::metrics::{Options, Reporter};
-use cluster_quic::{
-    ClusterTransport, Config, ConfigBuilder, Event, FlushError, InProcessNetwork, LostReason,
-    RemoteTell,
-};
+use cluster_quic::observability::LostReason;
+use cluster_quic::{ClusterTransport, Config, ConfigBuilder, Event, InProcessNetwork, RemoteTell};
 use kit::{LIMIT, new_identity, until};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use metrics_util::MetricKindMask;

@@ -2,9 +2,11 @@
 
 use std::time::{Duration, SystemTime};
 
+use cluster_quic::certs::DevCertificate;
+use cluster_quic::errors::{AssociationError, CertificateProblem, Side};
 use cluster_quic::{
-    AssociationError, CertificateProblem, ClusterTransport, Config, ConfigBuilder, DevCa,
-    DevCertOptions, DevCertificate, Identity, InProcessNetwork, RemoteTell, Side,
+    ClusterTransport, Config, ConfigBuilder, DevCa, DevCertOptions, Identity, InProcessNetwork,
+    RemoteTell,
 };
 use kit::HOST;
 

@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use cluster_quic::{BindError, ClusterTransport, Config, ConfigBuilder, Identity, RemoteTell};
+use cluster_quic::errors::BindError;
+use cluster_quic::{ClusterTransport, Config, ConfigBuilder, Identity, RemoteTell};
 use kit::{Folder, LIMIT, new_identity, until};
 use serde_json::Value;
 use tokio::time::timeout;

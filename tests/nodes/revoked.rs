@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use cluster_quic::errors::{CertificateProblem, Side};
+use cluster_quic::observability::PeerState;
 use cluster_quic::simulation::unstable::{Pipe, PipeId};
-use cluster_quic::{CertificateProblem, DevCa, Event, Identity, PeerState, Side};
+use cluster_quic::{DevCa, Event, Identity};
 use kit::{LIMIT, Testbed, down, until};
 use tokio::time::{Instant, sleep, timeout};
 

@@ -6,10 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cluster_quic::errors::AssociationError;
+use cluster_quic::observability::PeerState;
+use cluster_quic::raw::MAX_FRAME;
 use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{
-    AssociationError, ByteStream, CallError, ConfigBuilder, DevCa, Event, Identity, MAX_FRAME,
-    Peer, PeerState, RemoteTell, StreamError,
+    ByteStream, CallError, ConfigBuilder, DevCa, Event, Identity, Peer, RemoteTell, StreamError,
 };
 use kit::{Testbed, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, SystemTime};
 
-use cluster_quic::{
-    BindError, Config, DevCa, DevCertOptions, DevCertificate, Event, IdentityError, IdentityFiles,
-};
+use cluster_quic::certs::DevCertificate;
+use cluster_quic::errors::{BindError, IdentityError};
+use cluster_quic::{Config, DevCa, DevCertOptions, Event, IdentityFiles};
 use kit::{Folder, HOST, LIMIT, until};
 use tokio::time::sleep;
 
@@ -160,7 +160,7 @@ async fn a_kubernetes_volume_is_followed_and_standing_connections_with_it() {
     put(&other, &issue(&new_ca, 30), new_ca.certificate());
     renewed(&mut peer).await;
     until("the peer sees it", || seen.stats().certificate_expires == node.identity_expires()).await;
-    assert_eq!(seen.stats().state, cluster_quic::PeerState::Connected);
+    assert_eq!(seen.stats().state, cluster_quic::observability::PeerState::Connected);
     assert!(watch.last_error().is_none());
     silence(&mut node).await;
 }

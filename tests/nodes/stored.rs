@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use cluster_quic::{
-    ClusterTransport, Config, Congestion, DevCa, IdentityFiles, Naming, OnExpiry, Runtime, Settings,
-};
+use cluster_quic::certs::Naming;
+use cluster_quic::options::{Congestion, OnExpiry};
+use cluster_quic::{ClusterTransport, Config, DevCa, IdentityFiles, Runtime, Settings};
 use kit::{Folder, HOST};
 
 #[tokio::test]

@@ -3,9 +3,10 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use cluster_quic::{
-    AssociationError, BindError, Carrier, ClusterTransport, Config, Event, Identity, Method, Tcp,
-};
+use cluster_quic::errors::{AssociationError, BindError};
+use cluster_quic::observability::Carrier;
+use cluster_quic::options::Tcp;
+use cluster_quic::{ClusterTransport, Config, Event, Identity, Method};
 use kit::{HOST, LIMIT, Log, event, new_identity, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};

@@ -2,7 +2,8 @@
 
 use std::future::ready;
 
-use cluster_quic::{ClusterTransport, FlushError, Topic};
+use cluster_quic::errors::FlushError;
+use cluster_quic::{ClusterTransport, Topic};
 
 use crate::node::in_process;
 

@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use cluster_quic::group::Group;
+use cluster_quic::raw::RemoteTellRef;
 use cluster_quic::{
     Address, CallContext, ClusterTransport, Config, ConfigBuilder, Feed, InProcessNetwork, Method,
-    RemoteTell, RemoteTellRef, Runtime, Topic, Upload,
+    RemoteTell, Runtime, Topic, Upload,
 };
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;

@@ -4,10 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use cluster_quic::{
-    Address, ClusterTransport, Config, DevCa, Event, InProcessNetwork, RemoteMessageSink,
-    RemoteTell, RemoteTellRef, gossip_inbox,
-};
+use cluster_quic::raw::{RemoteMessageSink, RemoteTellRef, gossip_inbox};
+use cluster_quic::{Address, ClusterTransport, Config, DevCa, Event, InProcessNetwork, RemoteTell};
 use opentelemetry::trace::{SpanId, Status, TracerProvider};
 use opentelemetry_sdk::trace::{InMemorySpanExporter, SdkTracerProvider, SpanData};
 use tracing_subscriber::filter::{LevelFilter, Targets};

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_quic::{ClusterTransport, ShutdownReport};
+use cluster_quic::ClusterTransport;
+use cluster_quic::observability::ShutdownReport;
 use kit::{Folder, LIMIT, until};
 
 use crate::ledger::tell;

@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use cluster_quic::{Peer, RemoteTellRef};
+use cluster_quic::Peer;
+use cluster_quic::raw::RemoteTellRef;
 use kit::{Folder, until};
 
 use crate::ledger::tell;

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use cluster_quic::{AssociationError, Event, FlushError, LostReason};
+use cluster_quic::Event;
+use cluster_quic::errors::{AssociationError, FlushError};
+use cluster_quic::observability::LostReason;
 use kit::{Folder, free_port, identity, until};
 
 use crate::ledger::tell;

@@ -4,7 +4,8 @@ use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
-use cluster_quic::{Address, RemoteMessageSink, RemoteTell, RemoteTellRef};
+use cluster_quic::raw::{RemoteMessageSink, RemoteTellRef};
+use cluster_quic::{Address, RemoteTell};
 
 use crate::message::{Options, Received};
 

@@ -3,9 +3,9 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use cluster_quic::raw::RemoteTellRef;
 use cluster_quic::{
-    ClusterTransport, Config, Feed, GossipTopic, InProcessNetwork, Method, RemoteTellRef, Topic,
-    Upload,
+    ClusterTransport, Config, Feed, GossipTopic, InProcessNetwork, Method, Topic, Upload,
 };
 use futures_util::stream;
 use kit::process::child;

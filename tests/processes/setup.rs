@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_quic::{
-    AssociationError, ClusterTransport, Config, Event, Events, Identity, TellSink, gossip_inbox,
-};
+use cluster_quic::errors::AssociationError;
+use cluster_quic::observability::Events;
+use cluster_quic::raw::gossip_inbox;
+use cluster_quic::{ClusterTransport, Config, Event, Identity, TellSink};
 use kit::{Folder, event, identity};
 
 use crate::ledger::Ledger;

@@ -9,8 +9,9 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use cluster_quic::ClusterTransport;
 use cluster_quic::bench_support::open_socket;
-use cluster_quic::{ClusterTransport, CustomSocket};
+use cluster_quic::options::CustomSocket;
 use kit::{Folder, identity, until};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Runtime as _, TokioRuntime, UdpPoller};

@@ -1,7 +1,7 @@
 //! A process that stands still for longer than the idle timeout (SIGSTOP: a paused virtual machine, a laptop
 //! that sleeps) and goes on where it was.
 
-use cluster_quic::AssociationError;
+use cluster_quic::errors::AssociationError;
 use kit::{Folder, until};
 use rustix::process::Signal;
 

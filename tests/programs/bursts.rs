@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster_quic::Config;
+use cluster_quic::options::Congestion;
 use cluster_quic::simulation::{Link, Simulation};
-use cluster_quic::{Config, Congestion};
 use futures_util::future::join_all;
 use kit::Random;
 use kit::seeds::{over_seeds, simulate};

@@ -2,8 +2,9 @@
 
 use std::borrow::Cow;
 
+use cluster_quic::handles::Subscription;
 use cluster_quic::simulation::{Link, Simulation};
-use cluster_quic::{ClusterTransport, Config, Duplex, Feed, Method, Subscription};
+use cluster_quic::{ClusterTransport, Config, Duplex, Feed, Method};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use kit::star::Star;

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::Poll;
 use std::time::Duration;
 
+use cluster_quic::handles::Subscription;
 use cluster_quic::simulation::{Link, Simulation};
-use cluster_quic::{ClusterTransport, Config, Feed, InProcessNetwork, Runtime, Subscription};
+use cluster_quic::{ClusterTransport, Config, Feed, InProcessNetwork, Runtime};
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt, stream};
 use serde::{Deserialize, Serialize, Serializer};

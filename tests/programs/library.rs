@@ -131,7 +131,7 @@ fn name(handler: HandlerId) -> &'static str {
 }
 
 fn intercept(node: &ClusterTransport) {
-    let proceed = async |request: cluster_quic::Intercepted| {
+    let proceed = async |request: cluster_quic::handles::Intercepted| {
         let _ = request.proceed().await;
         Ok::<_, String>(())
     };

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cluster_quic::options::Congestion;
 use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::simulation::{Link, Simulation};
-use cluster_quic::{Address, ClusterTransport, Config, Congestion, InProcessNetwork};
+use cluster_quic::{Address, ClusterTransport, Config, InProcessNetwork};
 
 use crate::program::{NodeId, Program, Settings};
 

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use cluster_quic::handles::Subscription;
 use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::tonic::Channel;
-use cluster_quic::{ClusterTransport, Config, Feed, Subscription};
+use cluster_quic::{ClusterTransport, Config, Feed};
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt, stream};
 use interop::{Message, Responses, Test, TestClient, TestServer};

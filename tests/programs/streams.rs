@@ -5,11 +5,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Poll, ready};
 use std::time::Duration;
 
+use cluster_quic::handles::Subscription;
 use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::tonic::{Channel, serve};
-use cluster_quic::{
-    ClusterTransport, Config, Duplex, Feed, GossipTopic, Method, RemoteTell, Subscription,
-};
+use cluster_quic::{ClusterTransport, Config, Duplex, Feed, GossipTopic, Method, RemoteTell};
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt, stream};
 use interop::{Message, Server, TestClient, TestServer};

@@ -5,11 +5,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cluster_quic::observability::PeerState;
 use cluster_quic::simulation::Simulation;
 use cluster_quic::simulation::unstable::{Network, Pipe};
 use cluster_quic::{
     Address, ClusterTransport, Config, ConfigBuilder, Identity, InProcessNetwork, Incarnation,
-    PeerState, Runtime,
+    Runtime,
 };
 use kit::HOST;
 use kit::ed25519::identity;

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use cluster_quic::{Address, DeadLetter, Gossip, LostReason};
+use cluster_quic::Address;
+use cluster_quic::observability::{DeadLetter, LostReason};
+use cluster_quic::raw::Gossip;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::Instant;

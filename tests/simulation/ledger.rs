@@ -13,7 +13,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_quic::{Incarnation, LaneStats, LostReason, PairStats, PeerStats, RemoteTellRef};
+use cluster_quic::Incarnation;
+use cluster_quic::observability::{LaneStats, LostReason, PairStats, PeerStats};
+use cluster_quic::raw::RemoteTellRef;
 use kit::seeds::simulate;
 
 use crate::cluster::{CheckedCluster, Net, NodeHistory};

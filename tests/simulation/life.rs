@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use cluster_quic::{
-    Address, AssociationError, ClusterTransport, Event, Events, Incarnation, Lane, LaneStats,
-    LostReason, Peer, PeerStats, SendError, ShutdownReport, bench_support, gossip_inbox,
-};
+use cluster_quic::errors::AssociationError;
+use cluster_quic::observability::{Events, Lane, LaneStats, LostReason, PeerStats, ShutdownReport};
+use cluster_quic::raw::gossip_inbox;
+use cluster_quic::{Address, ClusterTransport, Event, Incarnation, Peer, SendError, bench_support};
 use tokio::task::{JoinHandle, unconstrained};
 use tokio::time::{Instant, timeout};
 

@@ -3,11 +3,10 @@
 use std::panic::catch_unwind;
 use std::time::Duration;
 
+use cluster_quic::errors::{AssociationError, BindError};
+use cluster_quic::options::Tcp;
 use cluster_quic::simulation::{Link, Simulation};
-use cluster_quic::{
-    Address, AssociationError, BindError, ClusterTransport, Config, Event, GossipTopic, Method,
-    Runtime, Tcp,
-};
+use cluster_quic::{Address, ClusterTransport, Config, Event, GossipTopic, Method, Runtime};
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{Instant, sleep};
 

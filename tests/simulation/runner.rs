@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_quic::Runtime;
+use cluster_quic::raw::MAX_FRAME;
 use cluster_quic::simulation::unstable::{Pipe, Traced};
-use cluster_quic::{MAX_FRAME, Runtime};
 use kit::seeds::simulate;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use cluster_quic::{Address, RemoteMessageSink, RemoteTell, RemoteTellRef};
+use cluster_quic::raw::{RemoteMessageSink, RemoteTellRef};
+use cluster_quic::{Address, RemoteTell};
 
 /// Identifies a tell: which life of which node sent it, and its number among that life's tells to the receiver.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

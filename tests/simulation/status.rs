@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use cluster_quic::errors::Side;
 use cluster_quic::status::{Code, Status};
 use cluster_quic::{
-    ClusterTransport, Config, Duplex, Feed, InProcessNetwork, Method, MethodError, Side, Upload,
+    ClusterTransport, Config, Duplex, Feed, InProcessNetwork, Method, MethodError, Upload,
 };
 use futures_util::stream;
 use serde::{Deserialize, Serialize};

@@ -10,9 +10,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use cluster_quic::{
-    Address, ClusterTransport, Config, CustomSocket, DevCa, Event, Identity, Method, Runtime,
-};
+use cluster_quic::options::CustomSocket;
+use cluster_quic::{Address, ClusterTransport, Config, DevCa, Event, Identity, Method, Runtime};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use turmoil::net::UdpSocket;

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_quic::errors::AssociationError;
 use cluster_quic::tonic::Channel;
-use cluster_quic::{AssociationError, CallError, ClusterTransport};
+use cluster_quic::{CallError, ClusterTransport};
 use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
 use interop::{Message, Responses, Test, TestClient, TestServer};
 use tokio::task::yield_now;

@@ -4,9 +4,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_quic::handles::RequestKind;
 use cluster_quic::{
     ByteStream, CallContext, CallError, ClusterTransport, Duplex, Feed, GossipTopic, ItemReceiver,
-    ItemSender, Method, Peer, Received, RequestKind, Topic, Upload, WeakTransport,
+    ItemSender, Method, Peer, Received, Topic, Upload, WeakTransport,
 };
 use futures_util::{StreamExt, stream};
 use serde_bytes::ByteBuf;

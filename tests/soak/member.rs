@@ -7,11 +7,8 @@ use std::time::Duration;
 use atomr_core::actor::ActorSystem;
 use cluster_quic::bench_support::{large_packets_from, without_call_batches};
 use cluster_quic::group::Group;
-use cluster_quic::observability::LargePackets;
-use cluster_quic::{
-    Address, ClusterTransport, Config, ConfigBuilder, Event, Events, LostReason, Peer,
-    WeakTransport,
-};
+use cluster_quic::observability::{Events, LargePackets, LostReason};
+use cluster_quic::{Address, ClusterTransport, Config, ConfigBuilder, Event, Peer, WeakTransport};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

@@ -2,7 +2,8 @@
 
 use std::io;
 
-use cluster_quic::{AssociationError, CallError, FlushError, MethodError, SendError, StreamError};
+use cluster_quic::errors::{AssociationError, FlushError};
+use cluster_quic::{CallError, MethodError, SendError, StreamError};
 use serde::{Deserialize, Serialize};
 
 use crate::journal::Seconds;

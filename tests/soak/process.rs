@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use atomr_core::actor::ActorSystem;
-use cluster_quic::{Address, ClusterTransport, Config, DevCa, Runtime, Tcp};
+use cluster_quic::options::Tcp;
+use cluster_quic::{Address, ClusterTransport, Config, DevCa, Runtime};
 use kit::site::{DOMAIN, SEED_NAME};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;

@@ -4,7 +4,9 @@
 use atomr_cluster::{ClusterFrame as AtomrFrame, GossipPdu, Member, MembershipState, VectorClock};
 use atomr_core::actor::Address as AtomrAddress;
 use bincode::config::standard;
-use cluster_quic::{ClusterFrame, FrameError, MAX_FRAME, RemoteTell};
+use cluster_quic::RemoteTell;
+use cluster_quic::errors::FrameError;
+use cluster_quic::raw::{ClusterFrame, MAX_FRAME};
 use proptest::prelude::*;
 
 type Frame = ClusterFrame<GossipPdu>;

@@ -6,11 +6,11 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use cluster_quic::observability::Events;
+use cluster_quic::options::CustomSocket;
+use cluster_quic::raw::{ClusterFrame, Gossip, gossip_inbox};
 use cluster_quic::simulation::unstable::{Network, Pipe};
-use cluster_quic::{
-    Address, ClusterFrame, ClusterTransport, Config, CustomSocket, Event, Events, Gossip,
-    RecordingSink, Runtime, gossip_inbox,
-};
+use cluster_quic::{Address, ClusterTransport, Config, Event, RecordingSink, Runtime};
 use kit::{HOST, until};
 use tokio::sync::mpsc;
 
@@ -223,7 +223,9 @@ async fn hold(node_is: usize) {
         assert_eq!(acknowledged, 1, "{stats:?}");
         loop {
             match within(stage.events.recv()).await.unwrap() {
-                Event::PeerDown { reason: cluster_quic::AssociationError::Goodbye, .. } => break,
+                Event::PeerDown {
+                    reason: cluster_quic::errors::AssociationError::Goodbye, ..
+                } => break,
                 Event::PeerUp { .. } | Event::PeerDown { .. } => {}
                 other => panic!("{other:?}"),
             }

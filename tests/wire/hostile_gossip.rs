@@ -10,7 +10,8 @@ use std::net::IpAddr;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use cluster_quic::{ClusterFrame, FrameError, MAX_FRAME};
+use cluster_quic::errors::FrameError;
+use cluster_quic::raw::{ClusterFrame, MAX_FRAME};
 use kit::process::child;
 use proptest::prelude::*;
 use serde::de::DeserializeOwned;

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use cluster_quic::errors::FrameError;
 use cluster_quic::fuzz_support::{Joiner, control, control_lane, flow_message, split, stream};
-use cluster_quic::{ClusterFrame, FrameError};
+use cluster_quic::raw::ClusterFrame;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

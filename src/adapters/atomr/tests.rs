@@ -35,7 +35,8 @@ fn numeric_ipv6_converts_but_atomr_cannot_read_it() {
 async fn a_member_that_leaves_before_it_is_listed_has_its_incarnation_named() {
     use atomr_cluster::{Member, MemberStatus, MembershipState};
 
-    use crate::{Config, InProcessNetwork, gossip_inbox};
+    use crate::raw::gossip_inbox;
+    use crate::{Config, InProcessNetwork};
 
     let (network, config) = (InProcessNetwork::new(), Config::builder("sys").build().unwrap());
     let [leaver, member] = ["a", "b"]

@@ -4,7 +4,7 @@ use rand_xoshiro::rand_core::Rng;
 use tokio::sync::watch;
 
 use super::rest::Rest;
-use crate::error::{AssociationError, CallError};
+use crate::error::CallError;
 use crate::messaging::rpc::call::Call;
 use crate::messaging::rpc::feed::pushed::Expected;
 use crate::payload::grpc::Part;
@@ -39,10 +39,6 @@ impl Calling {
     pub(super) async fn response(&mut self) -> Result<(First, Option<Rest>), CallError> {
         let first = (&mut self.call).await?;
         let (Ok(part) | Err(part)) = &first;
-        if part.rest.is_some() {
-            // A server on 0.1.6 does not push while it releases the connection. The response must not look complete.
-            return Err(CallError::ConnectionLost(AssociationError::Idle));
-        }
         if !part.pushed {
             return Ok((first, None));
         }

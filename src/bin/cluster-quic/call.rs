@@ -15,10 +15,11 @@ use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use clap::Args;
-use cluster_quic::AssociationError::{GreetingTimeout, NoAnswer, PortClosed};
 use cluster_quic::cli_support::{LIST, Served, escape, escape_truncated};
+use cluster_quic::errors::AssociationError::{GreetingTimeout, NoAnswer, PortClosed};
+use cluster_quic::errors::Side;
 use cluster_quic::{
-    Address, CallContext, CallError, ClusterTransport, Feed, Method, MethodError, Side, Topic,
+    Address, CallContext, CallError, ClusterTransport, Feed, Method, MethodError, Topic,
     WeakTransport,
 };
 use tokio::task::spawn_blocking;

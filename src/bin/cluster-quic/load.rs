@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use atomr_cluster::GossipPdu;
 use clap::Args;
-use cluster_quic::{
-    Address, BindError, ClusterTransport, Event, Events, Identity, MAX_FRAME, Peer, RemoteTellRef,
-    gossip_inbox,
-};
+use cluster_quic::errors::BindError;
+use cluster_quic::observability::Events;
+use cluster_quic::raw::{MAX_FRAME, RemoteTellRef, gossip_inbox};
+use cluster_quic::{Address, ClusterTransport, Event, Identity, Peer};
 use tokio::time::timeout;
 
 use crate::failure::{Failure, verdict};

@@ -28,7 +28,8 @@ use std::collections::HashMap;
 use std::io;
 use std::time::{Duration, Instant, SystemTime};
 
-use cluster_quic::{Address, Config, Event, Seeds};
+use cluster_quic::handles::Seeds;
+use cluster_quic::{Address, Config, Event};
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{MissedTickBehavior, interval, timeout};

@@ -18,7 +18,10 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use cluster_quic::{AssociationError, Carrier, ClusterTransport, Identity, Peer, Tcp};
+use cluster_quic::errors::AssociationError;
+use cluster_quic::observability::Carrier;
+use cluster_quic::options::Tcp;
+use cluster_quic::{ClusterTransport, Identity, Peer};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 

@@ -2,7 +2,8 @@
 
 use std::str::FromStr;
 
-use cluster_quic::{Address, AddressError};
+use cluster_quic::Address;
+use cluster_quic::errors::AddressError;
 
 /// The default name of the actor system.
 pub(crate) const SYSTEM: &str = "cluster";

@@ -5,9 +5,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use clap::Args;
+use cluster_quic::errors::AssociationError;
+use cluster_quic::observability::Events;
+use cluster_quic::options::Tcp;
 use cluster_quic::{
-    Address, AssociationError, ClusterTransport, Config, ConfigBuilder, Event, Events, Identity,
-    Settings, Tcp, cli_support,
+    Address, ClusterTransport, Config, ConfigBuilder, Event, Identity, Settings, cli_support,
 };
 use tokio::net::lookup_host;
 use tokio::time::timeout;

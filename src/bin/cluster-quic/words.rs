@@ -2,7 +2,9 @@
 
 use std::time::SystemTime;
 
-use cluster_quic::{AssociationError, CertificateOf, Event, LostReason};
+use cluster_quic::Event;
+use cluster_quic::errors::AssociationError;
+use cluster_quic::observability::{CertificateOf, LostReason};
 use serde::Serialize;
 
 use crate::certificate::{day, valid_until};
@@ -153,7 +155,7 @@ mod tests {
     fn lost_tells_are_described_in_one_line() {
         let peer = "akka.quic://sys@host:1".parse().unwrap();
         let reason = LostReason::Expired;
-        let lane = cluster_quic::Lane::Tell(3);
+        let lane = cluster_quic::observability::Lane::Tell(3);
         let event = Event::TellsLost { peer, lane, frames: 1200, bytes: 34_000, reason };
         let (level, text) = describe(&event, SystemTime::UNIX_EPOCH).unwrap();
         assert_eq!(level, Level::Bad);
@@ -165,7 +167,7 @@ mod tests {
     fn events_that_an_operator_has_to_act_on_are_described() {
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000);
         let peer: cluster_quic::Address = "akka.quic://sys@host:1".parse().unwrap();
-        let (lane, minute) = (cluster_quic::Lane::Tell(3), Duration::from_secs(60));
+        let (lane, minute) = (cluster_quic::observability::Lane::Tell(3), Duration::from_secs(60));
         let day = 24 * 60 * minute;
         let stuck =
             Event::LaneStuck { peer: peer.clone(), lane, stuck_for: minute / 2, pending: 1200 };

@@ -46,7 +46,7 @@ use crate::wire::message::{Appended, Message};
 use crate::wire::typed::is_error;
 use crate::wire::{MAX_FRAME, call};
 
-/// The future of one raw call, returned by [`Peer::call`]. Its typed counterpart is [`MethodCall`](crate::MethodCall).
+/// The future of one raw call, returned by [`Peer::call`]. Its typed counterpart is [`MethodCall`](crate::handles::MethodCall).
 ///
 /// The call starts when the future is first polled, for example by `.await`, `tokio::spawn` or `join_all`. From then on it runs
 /// until it completes or its deadline passes, even if you stop polling it, so it holds up no other call. The future keeps the

@@ -12,7 +12,7 @@ use crate::error::{HandlerExists, HandlerId};
 use crate::payload::grpc::service_of;
 use crate::util::sync::RwLock;
 
-/// The kind of an [`Intercepted`](crate::Intercepted) request.
+/// The kind of an [`Intercepted`](crate::handles::Intercepted) request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum RequestKind {

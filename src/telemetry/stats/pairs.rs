@@ -10,7 +10,7 @@ use crate::wire::address::Incarnation;
 /// A tell belongs to the pair in which it is sent, and a queued tell belongs to the current pair. When the peer restarts, the
 /// queued tells move to the new pair, and no longer count as accepted in the old one. Tells that were sent to the old
 /// incarnation and not acknowledged count as lost in the old pair
-/// ([`LostReason::PeerRestarted`](crate::LostReason::PeerRestarted)). The first pair also counts the tells that were accepted
+/// ([`LostReason::PeerRestarted`](crate::observability::LostReason::PeerRestarted)). The first pair also counts the tells that were accepted
 /// or lost before any incarnation of the peer was known.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]

@@ -74,7 +74,7 @@ impl<'a, T> GroupCall<'a, T> {
     }
 
     /// Sets one deadline for all attempts. Default 10 s, or what is left of the group's [context](Group::with_context). For a
-    /// stream or subscription it lasts to the last item, as with [`Opening::within`](crate::Opening::within).
+    /// stream or subscription it lasts to the last item, as with [`Opening::within`](crate::handles::Opening::within).
     #[doc(alias("timeout", "deadline"))]
     pub fn within(self, limit: Duration) -> Self {
         Self { within: Some(limit), ..self }

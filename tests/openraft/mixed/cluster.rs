@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use cluster_quic::bench_support::lane_of;
 use cluster_quic::openraft_0_10::RaftTransport;
+use cluster_quic::raw::RemoteTellRef;
 use cluster_quic::simulation::Simulation;
 use cluster_quic::simulation::unstable::{Pipe, PipeId};
-use cluster_quic::{
-    ByteStream, ClusterTransport, Config, DevCa, Identity, Peer, Received, RemoteTellRef,
-};
+use cluster_quic::{ByteStream, ClusterTransport, Config, DevCa, Identity, Peer, Received};
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;

@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex, Weak};
 use std::task::{Poll, ready};
 
 use bytes::Bytes;
-use cluster_quic::{ItemSender, StreamReader, StreamWriter, Uploading};
+use cluster_quic::ItemSender;
+use cluster_quic::handles::{StreamReader, StreamWriter, Uploading};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 use serde::{Deserialize, Serialize};

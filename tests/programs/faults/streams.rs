@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster_quic::handles::Opening;
 use cluster_quic::tonic::{Channel, serve_routes};
-use cluster_quic::{Address, ByteStream, ClusterTransport, Duplex, Feed, Opening, Upload};
+use cluster_quic::{Address, ByteStream, ClusterTransport, Duplex, Feed, Upload};
 use futures_util::future::join;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use interop::{Message, Responses, Test, TestClient, TestServer};

@@ -4,11 +4,11 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_quic::DeadLetter;
 use cluster_quic::atomr::{
     Entities, Entity, EntityKind, EntityRef, Instance, ReplyTo, StartFailure,
 };
 use cluster_quic::fuzz_support::decode_typed;
+use cluster_quic::observability::DeadLetter;
 use futures_util::future::join_all;
 use kit::Random;
 use serde::{Deserialize, Serialize};

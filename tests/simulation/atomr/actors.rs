@@ -4,10 +4,11 @@ use std::sync::{Arc, Mutex};
 
 use atomr_core::prelude::{Actor, ActorPath, ActorRef, ActorSystem, Context, Props, async_trait};
 use cluster_quic::atomr::{ActorHandle, RemoteActors};
+use cluster_quic::errors::{FlushError, PeerError};
+use cluster_quic::observability::LostReason;
 use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::{
-    CallError, ClusterTransport, Config, ConfigBuilder, Event, FlushError, LostReason, PeerError,
-    RecordingSink, RemoteTell, SendError,
+    CallError, ClusterTransport, Config, ConfigBuilder, Event, RecordingSink, RemoteTell, SendError,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -229,7 +230,9 @@ async fn messages_that_cannot_be_queued_are_counted_and_reported() {
     inbox.tell(Awkward::Unencodable);
     // The first cannot be compressed, and the second is too large for that.
     let mut random = kit::Random::new(1);
-    inbox.tell(Awkward::Bytes((0..cluster_quic::MAX_FRAME).map(|_| random.next() as u8).collect()));
+    inbox.tell(Awkward::Bytes(
+        (0..cluster_quic::raw::MAX_FRAME).map(|_| random.next() as u8).collect(),
+    ));
     inbox.tell(Awkward::Bytes(vec![0; 128 << 20]));
     inbox.tell(Awkward::Bytes(Vec::new()));
     assert!(matches!(peer.flush().await, Err(FlushError::Lost { frames: 3, .. })));

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use atomr_cluster::{ClusterEventBus, DaemonConfig, spawn_daemon};
 use cluster_quic::atomr::{JoinError, join_through};
-use cluster_quic::{CallContext, ClusterTransport, Config, Intercepted, Method, Peer};
+use cluster_quic::handles::Intercepted;
+use cluster_quic::{CallContext, ClusterTransport, Config, Method, Peer};
 
 use super::world::{CLUSTER, Recipe, World, host_name};
 use super::{repeat, secs};

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use atomr_core::prelude::{Actor, ActorSystem, Context, Props, async_trait};
 use cluster_quic::atomr::{RemoteActors, ReplyTo};
+use cluster_quic::errors::AssociationError;
+use cluster_quic::observability::LostReason;
 use cluster_quic::simulation::Link;
-use cluster_quic::{
-    AssociationError, CallError, ClusterTransport, Config, InProcessNetwork, LostReason,
-};
+use cluster_quic::{CallError, ClusterTransport, Config, InProcessNetwork};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 

@@ -81,7 +81,7 @@ async fn asks_that_have_failed_do_not_reach_the_next_process() {
         b.transport.shutdown(secs(1)).await;
         let (handle, letters) = (a.handle(1, "actor"), Arc::<Mutex<u32>>::default());
         let counted = Arc::clone(&letters);
-        let count = move |letter: cluster_quic::DeadLetter<'_>| {
+        let count = move |letter: cluster_quic::observability::DeadLetter<'_>| {
             *counted.lock().unwrap() += u32::from(letter.is_unhandled());
         };
         a.transport.on_dead_letter(count).unwrap();

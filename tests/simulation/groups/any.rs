@@ -1,7 +1,8 @@
 //! When a call to any member moves on, waits or ends.
 
+use cluster_quic::errors::Side;
 use cluster_quic::status::Code;
-use cluster_quic::{CallContext, Duplex, Feed, Side, Upload};
+use cluster_quic::{CallContext, Duplex, Feed, Upload};
 use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, timeout};
 

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use cluster_quic::errors::AssociationError;
+use cluster_quic::observability::LostReason;
 use cluster_quic::simulation::unstable::Pipe;
-use cluster_quic::{AssociationError, LostReason};
 use kit::ed25519::Ca;
 use kit::seeds::{over_seeds, simulate};
 use tokio::time::{Instant, sleep};

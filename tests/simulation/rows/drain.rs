@@ -3,8 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_quic::observability::ShutdownReport;
+use cluster_quic::options::CustomSocket;
+use cluster_quic::raw::gossip_inbox;
 use cluster_quic::simulation::unstable::Pipe;
-use cluster_quic::{ClusterTransport, Config, CustomSocket, Runtime, ShutdownReport, gossip_inbox};
+use cluster_quic::{ClusterTransport, Config, Runtime};
 use kit::HOST;
 use kit::ed25519::Ca;
 use kit::seeds::simulate;

@@ -1,7 +1,9 @@
 //! Row 20: peers with another implementation of the protocol, which makes honest mistakes. The node says what is
 //! wrong. What is not wrong it tolerates.
 
-use cluster_quic::{AssociationError, Event, Events};
+use cluster_quic::Event;
+use cluster_quic::errors::AssociationError;
+use cluster_quic::observability::Events;
 use kit::ed25519::{Ca, Claims};
 use kit::raw::{self, ALPN, Hello, Link};
 use kit::seeds::simulate;

@@ -1,6 +1,8 @@
 //! Row 19, a member that says that another connection replaces this one, but never makes it.
 
-use cluster_quic::{AssociationError, Event, Events, Incarnation};
+use cluster_quic::errors::AssociationError;
+use cluster_quic::observability::Events;
+use cluster_quic::{Event, Incarnation};
 use kit::ed25519::{Ca, Claims};
 use kit::raw::{self, ALPN, Hello};
 use kit::seeds::simulate;

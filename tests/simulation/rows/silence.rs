@@ -3,11 +3,12 @@
 
 use std::time::Duration;
 
+use cluster_quic::errors::AssociationError;
+use cluster_quic::observability::LostReason;
+use cluster_quic::options::CustomSocket;
+use cluster_quic::raw::gossip_inbox;
 use cluster_quic::simulation::unstable::Pipe;
-use cluster_quic::{
-    AssociationError, ClusterTransport, Config, ConfigBuilder, CustomSocket, Event, LostReason,
-    Runtime, gossip_inbox,
-};
+use cluster_quic::{ClusterTransport, Config, ConfigBuilder, Event, Runtime};
 use kit::HOST;
 use kit::ed25519::{Ca, Claims};
 use kit::raw::{self, ALPN, Flow, Hello, Link};

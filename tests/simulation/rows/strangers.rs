@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
+use cluster_quic::Event;
+use cluster_quic::errors::{AssociationError, CertificateProblem, Side};
+use cluster_quic::observability::Events;
 use cluster_quic::simulation::unstable::Pipe;
-use cluster_quic::{AssociationError, CertificateProblem, Event, Events, Side};
 use kit::HOST;
 use kit::ed25519::{Ca, Claims};
 use kit::pki::Leaf;

@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use atomr_core::prelude::{Actor, ActorSystem, Props, async_trait};
+use cluster_quic::CallError;
 use cluster_quic::atomr::{RemoteActors, ReplyTo};
-use cluster_quic::{AssociationError, CallError, DeadLetter};
+use cluster_quic::errors::AssociationError;
+use cluster_quic::observability::DeadLetter;
 use serde_bytes::ByteBuf;
 
 use super::Worker;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use cluster_quic::{FlushError, RemoteTell};
+use cluster_quic::RemoteTell;
+use cluster_quic::errors::FlushError;
 use serde_bytes::ByteBuf;
 use tokio::time::{sleep, timeout};
 

@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use cluster_quic::group::Group;
+use cluster_quic::handles::Intercepted;
 use cluster_quic::{
-    Address, CallContext, ClusterTransport, Config, Identity, Intercepted, Method, Runtime, Topic,
-    Upload, WeakTransport,
+    Address, CallContext, ClusterTransport, Config, Identity, Method, Runtime, Topic, Upload,
+    WeakTransport,
 };
 use harness::call_rate;
 use interop::{Message, TestClient, TestServer};

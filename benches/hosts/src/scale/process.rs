@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use cluster_quic::{
-    ByteStream, ClusterTransport, Config, Identity, Peer, Received, RemoteTellRef, gossip_inbox,
-};
+use cluster_quic::raw::{RemoteTellRef, gossip_inbox};
+use cluster_quic::{ByteStream, ClusterTransport, Config, Identity, Peer, Received};
 use kit::process::{memory, raise_file_limit};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

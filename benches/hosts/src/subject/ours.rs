@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use bytes::Bytes;
-use cluster_quic::{
-    Address, ByteStream, ClusterTransport, Config, ConfigBuilder, Identity, Peer,
-    RemoteMessageSink, RemoteTellRef, Tcp, gossip_inbox,
-};
+use cluster_quic::options::Tcp;
+use cluster_quic::raw::{RemoteMessageSink, RemoteTellRef, gossip_inbox};
+use cluster_quic::{Address, ByteStream, ClusterTransport, Config, ConfigBuilder, Identity, Peer};
 use serde::{Deserialize, Serialize};
 
 use super::{Caller, Transport, read_stream, response, typed, write_stream};

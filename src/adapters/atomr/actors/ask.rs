@@ -319,10 +319,7 @@ async fn removal(peer: &Peer, removed_before: Option<Incarnation>) -> CallError 
 async fn failure(peer: &Peer, receipt: &Receipt) -> CallError {
     let process = match receipt.wait().await {
         Ok(process) => *process,
-        Err(lost) => {
-            let cause = lost.cause.as_deref().cloned();
-            return cause.unwrap_or_else(|| unconfirmed(Unconfirmed::Lost(lost.clone()), peer));
-        }
+        Err(lost) => return unconfirmed(Unconfirmed::Lost(lost.clone()), peer),
     };
     loop {
         let changed = peer.core.changed.notified();

@@ -4,8 +4,9 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+use cluster_quic::certs::Naming;
 use cluster_quic::cli_support::{self, Issuer, Part, Report};
-use cluster_quic::{ClusterSecret, Config, ConfigError, Identity, IdentityFiles, Naming, Settings};
+use cluster_quic::{ClusterSecret, Config, ConfigError, Identity, IdentityFiles, Settings};
 use serde::Serialize;
 
 use super::contents::{Contents, Kind};

@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use atomr_cluster::{GossipPdu, VectorClock};
-use cluster_quic::{Gossip, Peer};
+use cluster_quic::Peer;
+use cluster_quic::raw::Gossip;
 
 use crate::figures::Percentiles;
 use crate::probes::{Asker, Probes};
@@ -58,7 +59,8 @@ impl Meter {
     pub(crate) fn probe(&mut self) {
         let now = Instant::now();
         self.note(now);
-        let connected = self.peer.stats().state == cluster_quic::PeerState::Connected;
+        let connected =
+            self.peer.stats().state == cluster_quic::observability::PeerState::Connected;
         if !connected || !self.probes.may_probe() {
             return;
         }

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
-use cluster_quic::{LaneStats, LostReason, PeerStats};
+use cluster_quic::observability::{LaneStats, LostReason, PeerStats};
 use serde_json::{Value, json};
 
 use super::meter::Figures;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use cluster_quic::{PeerState, PeerStats};
+use cluster_quic::observability::{PeerState, PeerStats};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::meter::Meter;

@@ -3,7 +3,9 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use atomr_cluster::GossipPdu;
-use cluster_quic::{Event, Events, Gossip, LostReason, Peer};
+use cluster_quic::observability::{Events, LostReason};
+use cluster_quic::raw::Gossip;
+use cluster_quic::{Event, Peer};
 use tokio::sync::mpsc::Receiver;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep_until, timeout};
@@ -189,7 +191,8 @@ fn ticks() -> tokio::time::Interval {
 mod tests {
     use super::*;
     use clap::{Args, Command, FromArgMatches};
-    use cluster_quic::{ClusterTransport, Config, InProcessNetwork, RecordingSink, gossip_inbox};
+    use cluster_quic::raw::gossip_inbox;
+    use cluster_quic::{ClusterTransport, Config, InProcessNetwork, RecordingSink};
     use tokio::sync::mpsc::unbounded_channel;
 
     fn args() -> LoadArgs {

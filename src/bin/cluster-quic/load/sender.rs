@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use cluster_quic::{Peer, RemoteTellRef};
+use cluster_quic::Peer;
+use cluster_quic::raw::RemoteTellRef;
 use tokio::sync::watch;
 use tokio::time::sleep_until;
 

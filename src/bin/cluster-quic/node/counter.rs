@@ -2,7 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use cluster_quic::{Address, RemoteMessageSink, RemoteTellRef};
+use cluster_quic::Address;
+use cluster_quic::raw::{RemoteMessageSink, RemoteTellRef};
 use serde::Serialize;
 
 /// The path that the command `load` sends to, or to paths below it such as `/user/load/3`.

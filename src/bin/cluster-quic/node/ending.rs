@@ -4,7 +4,8 @@ use std::future::Future;
 use std::io::{self, Write};
 use std::time::{Duration, SystemTime};
 
-use cluster_quic::{Address, ClusterTransport, ShutdownReport};
+use cluster_quic::observability::ShutdownReport;
+use cluster_quic::{Address, ClusterTransport};
 
 use super::LOAD;
 use super::model::Model;
@@ -39,7 +40,7 @@ pub(super) fn print(report: &ShutdownReport, model: &Model, as_json: bool) -> io
     let lost = lost(report);
     let mut out = io::stdout().lock();
     if as_json {
-        let of_peer = |(peer, lost): &(Address, cluster_quic::Lost)| serde_json::json!({"peer": peer.to_string(), "tells": lost.frames, "bytes": lost.bytes});
+        let of_peer = |(peer, lost): &(Address, cluster_quic::observability::Lost)| serde_json::json!({"peer": peer.to_string(), "tells": lost.frames, "bytes": lost.bytes});
         let lost: Vec<_> = report.lost.iter().map(of_peer).collect();
         let line = serde_json::json!({
             "at": crate::figures::timestamp(SystemTime::now()),
@@ -91,7 +92,8 @@ pub(super) fn verdict(report: &ShutdownReport) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cluster_quic::{Config, Event, InProcessNetwork, RecordingSink, RemoteTell, gossip_inbox};
+    use cluster_quic::raw::gossip_inbox;
+    use cluster_quic::{Config, Event, InProcessNetwork, RecordingSink, RemoteTell};
     use futures_util::FutureExt;
     use tokio::sync::Notify;
 

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use atomr_cluster::{GossipPdu, GossipTransport, Member, MemberStatus, VectorClock};
 use atomr_core::actor::Address as AtomrAddress;
-use cluster_quic::{Address, ClusterTransport, Gossip, PeerState};
+use cluster_quic::observability::PeerState;
+use cluster_quic::raw::Gossip;
+use cluster_quic::{Address, ClusterTransport};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{Receiver, UnboundedSender};

@@ -10,7 +10,9 @@ use atomr_cluster::{
 };
 use atomr_core::actor::Address as AtomrAddress;
 use cluster_quic::atomr::{JoinError, down_lost_members, join_through};
-use cluster_quic::{Address, ClusterTransport, Config, Events, gossip_inbox};
+use cluster_quic::observability::Events;
+use cluster_quic::raw::gossip_inbox;
+use cluster_quic::{Address, ClusterTransport, Config};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::{sleep, timeout};

@@ -1,4 +1,4 @@
-use cluster_quic::LinkStats;
+use cluster_quic::observability::LinkStats;
 
 use super::*;
 

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use atomr_cluster::{DaemonSnapshot, MemberStatus};
 use cluster_quic::cli_support::escape;
-use cluster_quic::{Lane, LaneStats, LinkStats, PeerState, PeerStats, ReceivedStats};
+use cluster_quic::observability::{
+    Lane, LaneStats, LinkStats, PeerState, PeerStats, ReceivedStats,
+};
 
 use super::counter::Counted;
 use crate::words::short;

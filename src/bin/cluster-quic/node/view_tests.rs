@@ -1,6 +1,6 @@
 use std::time::{Duration, Instant, SystemTime};
 
-use cluster_quic::LinkStats;
+use cluster_quic::observability::LinkStats;
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 

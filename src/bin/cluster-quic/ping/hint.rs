@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use cluster_quic::{
-    Address, AssociationError as E, CertificateFailure, CertificateProblem as P, Side, Tcp,
+use cluster_quic::Address;
+use cluster_quic::errors::{
+    AssociationError as E, CertificateFailure, CertificateProblem as P, Side,
 };
+use cluster_quic::options::Tcp;
 
 use crate::certificate::Description;
 use crate::report::{Line, tame};

@@ -3,7 +3,8 @@
 use std::io::{self, Write};
 use std::time::{Duration, SystemTime};
 
-use cluster_quic::{Address, ConnectionInfo, Identity, Incarnation, LargePackets, LinkStats};
+use cluster_quic::observability::{ConnectionInfo, LargePackets, LinkStats};
+use cluster_quic::{Address, Identity, Incarnation};
 use serde::Serialize;
 
 use super::hint::{GREETING, TLS};
@@ -226,7 +227,9 @@ impl Outcome {
             field(out, if sent > 0 { "" } else { "RTT" }, &text)?;
             field(out, "carrier", &link.carrier.kind().to_uppercase())?;
         }
-        if let Some(link) = link.filter(|link| link.carrier == cluster_quic::Carrier::Udp) {
+        if let Some(link) =
+            link.filter(|link| link.carrier == cluster_quic::observability::Carrier::Udp)
+        {
             field(out, "MTU", &format!("{} bytes of UDP payload, as discovered so far", link.mtu))?;
             field(out, "", large_packets(link).1)?;
         }

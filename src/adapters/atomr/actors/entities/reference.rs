@@ -250,10 +250,7 @@ async fn loss(progress: &mut watch::Receiver<Progress>) -> CallError {
                 Progress::Lost(error) => return error,
                 Progress::Sent(peer, trace) => {
                     if let Err(lost) = trace.receipt.wait().await {
-                        let cause = lost.cause.as_deref().cloned();
-                        return cause.unwrap_or_else(|| {
-                            unconfirmed(Unconfirmed::Lost(lost.clone()), &peer)
-                        });
+                        return unconfirmed(Unconfirmed::Lost(lost.clone()), &peer);
                     }
                 }
                 Progress::Held => {}
