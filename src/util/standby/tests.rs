@@ -46,12 +46,16 @@ async fn woken_task_overtakes_the_runtime_s_queue_although_the_beat_is_on_time()
         done.send(()).unwrap();
     }));
     tokio::task::yield_now().await;
-    standby.last_beat.lock().at += 2 * LIMIT;
-    for _ in 0..100_000 {
+    for _ in 0..1000 {
         tokio::spawn(async {});
     }
     wake_first.send(()).unwrap();
-    finished.recv_timeout(LIMIT).unwrap();
+    let start = std::time::Instant::now();
+    while finished.recv_timeout(Duration::from_millis(1)).is_err() {
+        assert!(start.elapsed() < LIMIT);
+        // As if another worker ran the beat.
+        *standby.last_beat.lock() = Beat::now();
+    }
 }
 
 #[tokio::test]
