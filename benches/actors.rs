@@ -76,15 +76,11 @@ struct WorkerNode {
     _transport: Option<ClusterTransport>,
 }
 
-fn worker(
-    system: &ActorSystem,
-    select: &Select,
-    name: &str,
-) -> Result<(ActorRef<Message>, mpsc::UnboundedReceiver<Message>)> {
+fn worker(select: &Select) -> (Props<Worker>, mpsc::UnboundedReceiver<Message>) {
     let (sender, got) = mpsc::unbounded_channel();
     let select = Arc::clone(select);
     let new = move || Worker { select: Arc::clone(&select), got: sender.clone() };
-    Ok((system.actor_of(Props::create(new), name)?, got))
+    (Props::create(new), got)
 }
 
 async fn over_quic(identity: &Identity) -> Result<WorkerNode> {
@@ -93,8 +89,8 @@ async fn over_quic(identity: &Identity) -> Result<WorkerNode> {
     let remote = RemoteActors::new(&system, &transport);
     let selecting = remote.clone();
     let select: Select = Arc::new(move |path| selecting.actor_selection(path).expect("a path"));
-    let (worker, got) = worker(&system, &select, "worker")?;
-    remote.expose_actor(worker);
+    let (worker, got) = worker(&select);
+    remote.spawn(worker, "worker")?;
     transport.on_tell_sink(&remote)?;
     let path = format!("{}/user/worker", transport.address());
     Ok(WorkerNode { path, select, got, _transport: Some(transport) })
@@ -108,8 +104,8 @@ async fn over_tcp() -> Result<WorkerNode> {
     remote.register_bincode::<Message>();
     let selecting = Arc::clone(&remote);
     let select: Select = Arc::new(move |path| selecting.actor_selection(path).expect("a path"));
-    let (worker, got) = worker(&system, &select, "worker")?;
-    remote.expose_actor(worker);
+    let (worker, got) = worker(&select);
+    remote.expose_actor(system.actor_of(worker, "worker")?);
     let path = format!("{}/user/worker", remote.local_address);
     Ok(WorkerNode { path, select, got, _transport: None })
 }
@@ -121,9 +117,10 @@ async fn on_one_node() -> Result<(WorkerNode, WorkerNode)> {
     let known = Arc::clone(&workers);
     let select: Select =
         Arc::new(move |path| known.get().expect("workers")[usize::from(path == "b")].clone());
-    let (a, got_a) = worker(&system, &select, "a")?;
-    let (b, got_b) = worker(&system, &select, "b")?;
-    workers.get_or_init(|| [a, b]);
+    let (a, got_a) = worker(&select);
+    let (b, got_b) = worker(&select);
+    let spawned = [system.actor_of(a, "a")?, system.actor_of(b, "b")?];
+    workers.get_or_init(|| spawned);
     let node = |path: &str, got| WorkerNode {
         path: path.into(),
         select: Arc::clone(&select),
@@ -155,7 +152,7 @@ async fn round_trip(identity: Identity, asks: bool) -> Result<Duration> {
     };
     let (client, client_actors) = start()?;
     let (server, server_actors) = start()?;
-    server_actors.expose_actor(system.actor_of(Props::create(|| Echo), "echo")?);
+    server_actors.spawn(Props::create(|| Echo), "echo")?;
     ECHO.serve(&server, |_, number| async move { Ok(number) })?;
     let echo = client_actors.handle_at(&format!("{}/user/echo", server.address()))?;
     let mut begun = Instant::now();

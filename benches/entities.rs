@@ -95,7 +95,6 @@ impl Target {
 }
 
 struct Member {
-    system: ActorSystem,
     cluster: Cluster,
     workers: Entities<Message>,
 }
@@ -112,7 +111,7 @@ async fn form_cluster() -> Result<Vec<Member>> {
         let kind = EntityKind::new("worker").role("host").idle_timeout(Duration::from_hours(1));
         let workers = cluster.entities(kind, move |_| async move { Ok(Worker(number)) })?;
         cluster.joined().await?;
-        members.push(Member { system, cluster, workers });
+        members.push(Member { cluster, workers });
     }
     Ok(members)
 }
@@ -172,10 +171,8 @@ fn main() -> Result<()> {
         let actors: &[Target] = (0..COUNT).map(actor).collect::<Result<Vec<_>>>()?.leak();
         let expose = || {
             (0..COUNT).try_for_each(|n| {
-                let worker = host_of(n)
-                    .system
-                    .actor_of(Props::create(move || Worker(n % HOSTS)), &n.to_string())?;
-                host_of(n).cluster.actors().expose_actor(worker);
+                let worker = Props::create(move || Worker(n % HOSTS));
+                host_of(n).cluster.actors().spawn(worker, &n.to_string())?;
                 Ok(())
             })
         };

@@ -72,8 +72,8 @@ async fn start(identity: &Identity) -> Result<(ClusterTransport, ActorSystem, Re
 async fn main() -> Result<()> {
     let identity = DevCa::new("demo")?.identity(&["127.0.0.1"])?;
     let (a, system_a, remote_a) = start(&identity).await?;
-    let (b, system_b, remote_b) = start(&identity).await?;
-    remote_b.expose_actor(system_b.actor_of(Props::create(|| Doubler), "doubler")?);
+    let (b, _, remote_b) = start(&identity).await?;
+    remote_b.spawn(Props::create(|| Doubler), "doubler")?;
     a.on_tell_sink(&remote_a)?;
     b.on_tell_sink(&remote_b)?;
 

@@ -78,10 +78,14 @@
     feature = "atomr",
     doc = "\nUsers of `atomr-cluster` find the drop-in for its `TcpClusterTransport` in [`atomr`]."
 )]
+// The layers below `cluster` have parts that only it uses. A build with the feature finds what is really dead.
+#![cfg_attr(not(feature = "atomr"), allow(dead_code, unused_imports))]
 
 mod adapters;
 mod admission;
 mod backend;
+#[cfg(feature = "atomr")]
+mod cluster;
 mod config;
 mod connection;
 mod error;

@@ -109,7 +109,7 @@ impl Pair {
     pub(crate) fn start_actor(&self, name: &str) -> Result<ActorRef<u32>> {
         let arrived = Arc::clone(&self.arrived);
         let counter = Props::create(move || Counter(Arc::clone(&arrived)));
-        self.server.actors.expose_actor(self.server.system.actor_of(counter, name)?);
+        self.server.actors.spawn(counter, name)?;
         self.actor(name)
     }
 

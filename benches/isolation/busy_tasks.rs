@@ -195,7 +195,6 @@ impl Entity for Sink {
 
 struct Member {
     node: ClusterTransport,
-    system: ActorSystem,
     cluster: Cluster,
     sinks: Entities<u64>,
     delays: Arc<Mutex<Vec<f64>>>,
@@ -217,13 +216,12 @@ impl Member {
             let delay = sent.elapsed().unwrap_or_default();
             measured.lock().unwrap().push(delay.as_secs_f64() * 1e3);
         })?;
-        Ok(Self { node, system, cluster, sinks, delays })
+        Ok(Self { node, cluster, sinks, delays })
     }
 
     fn serve(&self) -> Result<()> {
         for n in 0..ACTORS {
-            let actor = self.system.actor_of(Props::create(|| Sink), &n.to_string())?;
-            self.cluster.actors().expose_actor(actor);
+            self.cluster.actors().spawn(Props::create(|| Sink), &n.to_string())?;
         }
         let node = self.node.clone();
         BEGIN.serve(&self.node, move |from, ()| {

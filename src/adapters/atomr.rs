@@ -53,62 +53,28 @@ use crate::error::{PeerError, SendError};
 use crate::messaging::sink::TellSink;
 use crate::transport::{ClusterTransport, no_peer};
 use crate::util::text::escape;
-use crate::wire::address::{Address, AddressError, SCHEME};
+use crate::wire::address::{Address, AddressError};
 use crate::wire::frame::{RemoteTell, RemoteTellRef};
 
-mod actors;
-pub(crate) mod cluster;
 pub(super) mod filter;
 mod joining;
 mod lost_members;
 mod notices;
-mod placement;
 #[cfg(test)]
 mod tests;
 pub mod upgrade;
 
-pub use actors::{
-    ActorHandle, Ask, Entities, Entity, EntityError, EntityKind, EntityRef, Instance, RemoteActors,
-    ReplyTo, SelectionError, StartFailure, Watchable, remote_sender,
+pub use crate::cluster::actors::{
+    ActorHandle, Ask, RemoteActors, ReplyTo, SelectionError, Watchable, remote_sender,
 };
-pub use cluster::{Cluster, ClusterBuilder, LeaveError, NotJoined, Removal, StartError};
+pub use crate::cluster::entities::{
+    Entities, Entity, EntityError, EntityKind, EntityRef, Instance, StartFailure,
+};
+pub use crate::cluster::membership::{
+    Cluster, ClusterBuilder, LeaveError, NotJoined, Removal, StartError,
+};
 pub use joining::{JoinError, join_through};
 pub use lost_members::down_lost_members;
-
-impl From<&Address> for AtomrAddress {
-    fn from(address: &Address) -> Self {
-        Self::remote(SCHEME, address.system(), address.host(), address.port())
-    }
-}
-
-impl From<Address> for AtomrAddress {
-    fn from(address: Address) -> Self {
-        Self::from(&address)
-    }
-}
-
-/// Fails for an address without host or port, and for the scheme of another transport.
-impl TryFrom<&AtomrAddress> for Address {
-    type Error = AddressError;
-
-    fn try_from(address: &AtomrAddress) -> Result<Self, AddressError> {
-        let (Some(host), Some(port)) = (&address.host, address.port) else {
-            return Err(AddressError::Local { address: address.to_string() });
-        };
-        if address.protocol != SCHEME {
-            return Err(AddressError::Scheme { scheme: address.protocol.clone() });
-        }
-        Self::new(address.system.as_str(), host.as_str(), port)
-    }
-}
-
-impl TryFrom<AtomrAddress> for Address {
-    type Error = AddressError;
-
-    fn try_from(address: AtomrAddress) -> Result<Self, AddressError> {
-        Self::try_from(&address)
-    }
-}
 
 /// Sending is best effort, as the trait requires: a failure is logged, not returned. Gossip that a daemon sends to itself is
 /// dropped.

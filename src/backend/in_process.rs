@@ -242,7 +242,6 @@ impl Backend for InProcessBackend {
         }
     }
 
-    #[cfg(feature = "atomr")]
     fn is_absent(&self, record: &Address) -> bool {
         !self.network.lock().nodes.contains_key(record)
     }

@@ -53,7 +53,6 @@ pub(crate) trait Backend: Send + Sync + 'static {
     }
 
     /// Whether the network is one for tests, and has no node at `record`. A real network cannot tell.
-    #[cfg(feature = "atomr")]
     fn is_absent(&self, _record: &Address) -> bool {
         false
     }

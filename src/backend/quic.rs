@@ -338,7 +338,6 @@ impl Backend for QuicBackend {
         Ok(self.common.resolve(seed).await?.into_iter().filter_map(record).collect())
     }
 
-    #[cfg(feature = "atomr")]
     fn is_absent(&self, record: &Address) -> bool {
         let hosts = self.common.config.hosts.as_ref();
         hosts.is_some_and(|hosts| hosts.is_absent(record.host(), record.port()))

@@ -38,7 +38,6 @@ pub(crate) struct Hosts {
     names: Arc<Mutex<Names>>,
     /// The host whose resolver this is.
     viewer: Option<String>,
-    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
     is_bound: Arc<dyn Fn(SocketAddr) -> bool + Send + Sync + RefUnwindSafe>,
 }
 
@@ -49,7 +48,7 @@ impl fmt::Debug for Hosts {
 }
 
 #[derive(Default)]
-#[cfg_attr(not(all(feature = "atomr", feature = "simulation")), allow(dead_code))]
+#[cfg_attr(not(feature = "simulation"), allow(dead_code))]
 struct Names {
     records: BTreeMap<String, Records>,
     /// The address of each name on which a node was started, whatever DNS says.
@@ -81,7 +80,6 @@ impl Hosts {
     }
 
     /// Whether no node runs at `host`. A name on which none was started counts only if DNS has never heard of it.
-    #[cfg(feature = "atomr")]
     pub(crate) fn is_absent(&self, host: &str, port: u16) -> bool {
         let names = self.names.lock();
         match host.parse().ok().or(names.started.get(host).copied()) {

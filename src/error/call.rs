@@ -233,7 +233,8 @@ impl CallError {
             Fate::Handled => None,
             Fate::Unhandled => Some(Self::NoHandler),
             Fate::Interrupted => {
-                Some(Self::Failed("the actor has stopped, and may have taken the message".into()))
+                let cause = "the actor has panicked or stopped, and may have handled the message";
+                Some(Self::Failed(cause.into()))
             }
         }
     }

@@ -267,6 +267,19 @@ impl<T> SendError<T> {
         matches!(self, Self::Full { .. })
     }
 
+    /// The same cause for a caller that awaits the message's outcome.
+    pub(crate) fn to_call_error(&self) -> CallError {
+        match self {
+            &Self::TooLarge { len, max, .. } => CallError::TooLarge { len, max },
+            Self::Encode { error, .. } => CallError::Encode(error.clone()),
+            Self::Full { scope, .. } => CallError::LaneFull(*scope),
+            Self::Quarantined(_) => {
+                CallError::Unreachable { reason: AssociationError::Quarantined, sent: false }
+            }
+            _ => CallError::ShuttingDown,
+        }
+    }
+
     pub(crate) fn without_message(self) -> SendError<()> {
         self.with_message(())
     }

@@ -1,11 +1,11 @@
 //! What the CLI shares with the library. Not a public API.
 
 #[cfg(feature = "atomr")]
-pub use crate::adapters::atomr::cluster::operator::{
-    MemberReport, Report as ClusterReport, Request,
-};
+pub use crate::cluster::membership::operator::Request;
 #[cfg(feature = "atomr")]
-pub use crate::adapters::atomr::cluster::operator_client::{NoReport, operate};
+pub use crate::cluster::membership::operator_client::{NoReport, operate};
+#[cfg(feature = "atomr")]
+pub use crate::cluster::membership::report::{MemberReport, Report as ClusterReport};
 pub use crate::config::values::{duration, listen, lookalike, size};
 use crate::config::{Config, ConfigBuilder, Tcp};
 use crate::error::BindError;

@@ -82,12 +82,6 @@ impl Handlers {
         !self.calls.is_empty() || !self.grpc.calls.is_empty()
     }
 
-    /// All handlers that the application has set.
-    #[cfg(feature = "atomr")]
-    pub(crate) fn registrations(&self) -> Vec<Registration> {
-        self.by_kind().into_iter().flat_map(|(_, all)| all).collect()
-    }
-
     fn by_kind(&self) -> [(&'static str, Vec<Registration>); 7] {
         [
             ("call", self.calls.registrations()),

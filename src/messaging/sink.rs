@@ -64,7 +64,6 @@ pub trait RemoteMessageSink: Send + Sync + 'static {
     unreachable_pub,
     reason = "in a hidden method, which users cannot override without the name"
 )]
-#[cfg_attr(not(feature = "atomr"), expect(dead_code))]
 pub struct Arrival<'a> {
     pub(crate) peer: &'a PeerCore,
     /// The tell is the next one of these.
@@ -79,7 +78,6 @@ pub(crate) enum Obstacle {
     /// The sender gets the tell back, unless the handler has run and [failed](Refusal::Failed).
     Refused(Refusal, String),
     /// The lane waits for this, and then passes the tell again.
-    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
     NotYet(BoxFuture<'static, ()>),
 }
 

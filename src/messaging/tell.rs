@@ -11,11 +11,7 @@ pub(crate) mod dead_letters;
 pub(crate) mod flush;
 pub(crate) mod hand_over;
 pub(crate) mod handler;
-#[cfg(feature = "atomr")]
-pub(crate) mod infallible;
 mod intercept;
-#[cfg(feature = "atomr")]
-mod mailboxes;
 pub(crate) mod read;
 pub(crate) mod received;
 pub(crate) mod routes;

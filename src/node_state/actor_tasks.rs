@@ -1,91 +1,49 @@
-//! Which tasks are actors. A wait in an actor holds up its mailbox, and so can be part of a deadlock.
-//!
-//! atomr does not say in which task an actor runs. That shows only when the actor finishes messages from a mailbox that the node observes.
+//! Which tasks are exposed actors or entities. A wait in one of them holds up its mailbox, and so can be part of a deadlock.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Arc;
 
 use tokio::task;
 
 use crate::util::sync::Mutex;
 
 #[derive(Debug, Default)]
-pub(crate) struct ActorTasks {
-    /// With the number of mailboxes that name the task.
-    known: Mutex<foldhash::HashMap<task::Id, usize>>,
-    /// How many actors have a message, and may run in another task than those.
-    unknown: AtomicUsize,
-}
+pub(crate) struct ActorTasks(Mutex<foldhash::HashSet<task::Id>>);
 
-impl ActorTasks {
-    pub(crate) fn has_caller(&self) -> bool {
-        task::try_id().is_some_and(|id| self.known.lock().contains_key(&id))
-    }
-
-    pub(crate) fn may_have(&self, id: task::Id) -> bool {
-        self.unknown.load(Ordering::Relaxed) > 0 || self.known.lock().contains_key(&id)
-    }
-}
-
-/// What one mailbox has shown of its actor's task. Another task can finish a message too, if that was passed on with its sender.
-#[cfg(feature = "atomr")]
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// A task counts as an actor until this is dropped.
 pub(crate) struct ActorTask {
-    /// The first task that has finished two messages in a row.
-    confirmed: Option<task::Id>,
-    latest: Option<task::Id>,
-    is_unknown: bool,
+    tasks: Arc<ActorTasks>,
+    id: task::Id,
 }
 
-#[cfg(feature = "atomr")]
-impl ActorTask {
-    /// The caller is the actor's task.
-    pub(crate) fn of_caller() -> Self {
-        Self { confirmed: task::try_id(), ..Self::default() }
-    }
-
-    /// The caller has finished a message.
-    #[inline]
-    pub(crate) fn with_caller(self) -> Self {
-        let latest = task::try_id();
-        let confirmed = self.confirmed.or(latest.filter(|_| latest == self.latest));
-        Self { confirmed, latest, ..self }
-    }
-
-    #[inline]
-    pub(crate) fn with_messages(self, has_messages: bool) -> Self {
-        Self { is_unknown: has_messages && self.confirmed.is_none(), ..self }
-    }
-
-    /// Whether the caller is known to be another task.
-    pub(crate) fn excludes_caller(self) -> bool {
-        self.confirmed.or(self.latest).is_some_and(|id| task::try_id() != Some(id))
-    }
-
-    fn ids(self) -> impl Iterator<Item = task::Id> {
-        self.confirmed.into_iter().chain(self.latest)
-    }
-}
-
-#[cfg(feature = "atomr")]
 impl ActorTasks {
-    #[inline]
-    pub(crate) fn update(&self, task: &mut ActorTask, after: ActorTask) {
-        if *task != after {
-            self.replace(std::mem::replace(task, after), after);
-        }
+    /// Panics outside a task.
+    pub(crate) fn add_caller(self: &Arc<Self>) -> ActorTask {
+        let id = task::id();
+        self.0.lock().insert(id);
+        ActorTask { tasks: Arc::clone(self), id }
     }
 
-    #[cold]
-    fn replace(&self, before: ActorTask, after: ActorTask) {
-        let mut known = self.known.lock();
-        after.ids().for_each(|id| *known.entry(id).or_default() += 1);
-        for id in before.ids() {
-            let count = known.entry(id).and_modify(|count| *count -= 1).or_default();
-            if *count == 0 {
-                known.remove(&id);
-            }
+    pub(crate) fn has_caller(&self) -> bool {
+        task::try_id().is_some_and(|id| self.contains(id))
+    }
+
+    pub(crate) fn contains(&self, id: task::Id) -> bool {
+        self.0.lock().contains(&id)
+    }
+}
+
+impl ActorTask {
+    pub(crate) fn is_caller(&self) -> bool {
+        task::try_id() == Some(self.id)
+    }
+}
+
+impl Drop for ActorTask {
+    fn drop(&mut self) {
+        let mut tasks = self.tasks.0.lock();
+        tasks.remove(&self.id);
+        if tasks.len() < tasks.capacity() / 8 {
+            tasks.shrink_to_fit();
         }
-        self.unknown.fetch_add(after.is_unknown.into(), Ordering::Relaxed);
-        self.unknown.fetch_sub(before.is_unknown.into(), Ordering::Relaxed);
     }
 }

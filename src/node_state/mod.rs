@@ -88,9 +88,10 @@ pub(crate) struct NodeState {
     pub(crate) subscriptions: Subscriptions,
     pub(crate) feed_turns: FeedTurns,
     pub(crate) shared_items: shared_items::SharedItems,
-    #[cfg_attr(not(any(feature = "atomr", feature = "metrics")), expect(dead_code))]
     pub(crate) cluster_stats: Mutex<Option<ClusterStats>>,
-    pub(crate) actor_tasks: actor_tasks::ActorTasks,
+    pub(crate) actor_tasks: Arc<actor_tasks::ActorTasks>,
+    /// How many replies have arrived after their ask had ended.
+    pub(crate) late_replies: AtomicU64,
     /// The values that peers add to every request of this node.
     pub(crate) context: Arc<NodeContext>,
     /// If this is a hidden node: the one whose messages to itself it carries.
@@ -122,6 +123,7 @@ impl NodeState {
             shared_items: Default::default(),
             cluster_stats: Mutex::default(),
             actor_tasks: Default::default(),
+            late_replies: AtomicU64::new(0),
             context: Arc::default(),
             parent: None,
             learnt_cluster: SetOnce::new(),
@@ -170,7 +172,6 @@ impl NodeState {
         }
     }
 
-    #[cfg(feature = "atomr")]
     pub(crate) fn take_progress(&self) -> bool {
         self.has_progressed.swap(false, Ordering::Relaxed)
     }
@@ -290,7 +291,6 @@ impl NodeState {
         *self.closing.wait().await
     }
 
-    #[cfg(feature = "atomr")]
     pub(crate) fn is_closing(&self) -> bool {
         self.closing.initialized()
     }

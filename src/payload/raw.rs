@@ -96,7 +96,6 @@ pub(crate) fn decode_borrowed<'a, T: Deserialize<'a>>(
     cbor::decode_inflated(plain, payload.len(), Sender::SameType, &mut 0)
 }
 
-#[cfg(feature = "atomr")]
 pub(crate) fn is_marked(payload: &[u8]) -> bool {
     unmarked(payload).is_ok_and(is_typed)
 }

@@ -1,6 +1,7 @@
 //! [`Peer`]: the handle for one peer, which users hold.
 //!
 //! * `shared` ties the state of one peer together, `status` says whether it is connected, and `connecting` waits until it is.
+//!   `presence` is what the actor cluster may know of that.
 //! * `outbound` queues tells and gossip, and `inbound` has the positions of received tells. `windows` feeds the lanes from the
 //!   outboxes of actors.
 //! * `batches` and `watchdog` keep track of calls. What they wait for is in [`admission`](crate::admission).
@@ -40,6 +41,7 @@ pub(crate) mod inbound;
 pub(crate) mod negotiated_link;
 pub(crate) mod outbound;
 pub(crate) mod pipeline;
+pub(crate) mod presence;
 pub(crate) mod resumption;
 pub(crate) mod shared;
 pub(crate) mod status;

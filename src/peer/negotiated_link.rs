@@ -15,6 +15,7 @@ use crate::util::yielding::Starts;
 use crate::wire::control::{Instance, Resume, stream_header};
 use crate::wire::frame::{next_frame, topic_message};
 use crate::wire::lane::Lane;
+use crate::wire::typed::MEMBERSHIP_TOPIC;
 
 /// How long a writer waits for more tells if its lane holds many small segments, so that the next one is larger.
 const COALESCE: Duration = Duration::from_millis(1);
@@ -83,8 +84,10 @@ impl<L: BackendLink> NegotiatedLink<L> {
     }
 }
 
-/// Whether `chunk` has a message whose handler gets a context. Raw gossip has none, and membership protocols answer anybody with it.
+/// Whether `chunk` has a message whose handler gets a context. The gossip of membership protocols has none, because they answer anybody.
 fn has_request(lane: Lane, mut chunk: &[u8]) -> bool {
     let mut frames = std::iter::from_fn(|| next_frame(&mut chunk));
-    lane != Lane::Gossip || frames.any(|frame| topic_message(frame).is_some())
+    let is_request =
+        |frame| topic_message(frame).is_some_and(|it| it.target_path != MEMBERSHIP_TOPIC);
+    lane != Lane::Gossip || frames.any(is_request)
 }

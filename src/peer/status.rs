@@ -76,7 +76,6 @@ pub(crate) struct Status {
     /// The incarnation of the peer that is refused, with the earlier ones that the node has met.
     pub(crate) quarantined: Option<Incarnation>,
     /// The latest process of the peer that `atomr::Cluster` has removed.
-    #[cfg(feature = "atomr")]
     pub(crate) removed: Option<Incarnation>,
     /// The lanes that are or were stuck.
     pub(crate) stuck: BTreeMap<u8, Stuck>,

@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 use super::ClusterTransport;
 use crate::config::Runtime;
 use crate::error::{HandlerExists, HandlerId};
+use crate::messaging::gossip::membership::MembershipReceiver;
 use crate::messaging::rpc::call::handler::CallHandler;
 use crate::messaging::rpc::stream::ByteStream;
 use crate::messaging::rpc::stream::handler::StreamHandler;
@@ -124,6 +125,14 @@ impl ClusterTransport {
         let (sender, receiver) = mpsc::unbounded_channel();
         self.0.handlers.tells.set(None, Handler::from_channel(sender))?;
         Ok(Tells::new(receiver, Arc::clone(&self.0.node)))
+    }
+
+    /// Sets what receives the gossip of an actor cluster's membership, for as long as `receiver` lives. That works only once.
+    pub(crate) fn set_membership(
+        &self,
+        receiver: &Arc<impl MembershipReceiver>,
+    ) -> Result<(), HandlerExists> {
+        self.0.handlers.gossip.set_membership(receiver)
     }
 
     /// Sets what receives raw gossip.

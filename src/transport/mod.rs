@@ -31,14 +31,14 @@ use serde::Serialize;
 
 use crate::connection::accept::discovery::Discovery;
 use crate::connection::registry::Registry;
-use crate::error::{FlushError, HandlerExists, HandlerId, PeerError, SendError};
+use crate::error::{AssociationError, FlushError, HandlerExists, HandlerId, PeerError, SendError};
 use crate::messaging::handlers::Handlers;
-use crate::messaging::tell::dead_letters::DeadLetter;
+use crate::messaging::tell::dead_letters::{DeadLetter, DeadLetters};
 use crate::node_state::NodeState;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
 use crate::peer::inbound::activity::MadeIn;
-use crate::telemetry::stats::PeerStats;
+use crate::telemetry::stats::{PeerState, PeerStats};
 use crate::transport::runtime::OwnRuntime;
 use crate::util::yielding::consume_budget;
 use crate::wire::address::{Address, Incarnation};
@@ -111,7 +111,29 @@ impl ClusterTransport {
         &self.0.node
     }
 
-    #[cfg(any(feature = "atomr", feature = "chitchat"))]
+    /// The peer at `address`, unless the node would have to add it.
+    pub(crate) fn known_peer(&self, address: &Address) -> Option<Peer> {
+        self.0.registry.get(address).map(Peer::new)
+    }
+
+    /// The peer's statistics if this node cannot reach it. A peer whose connection was closed as idle is not lost. A lost peer stays
+    /// lost even when nobody sends to it and it is no longer dialled.
+    pub(crate) fn lost_peer(&self, address: &Address) -> Option<PeerStats> {
+        self.peer_stats(address).filter(|peer| match peer.state {
+            PeerState::Connected => false,
+            PeerState::Connecting => true,
+            // A quarantined peer is not dialled, so it may have no error.
+            PeerState::Idle => {
+                peer.quarantined.is_some()
+                    || !matches!(peer.last_error, None | Some(AssociationError::Idle))
+            }
+        })
+    }
+
+    pub(crate) fn dead_letters(&self) -> Arc<DeadLetters> {
+        Arc::clone(&self.0.registry.dead_letters)
+    }
+
     pub(crate) fn registry(&self) -> &Registry {
         &self.0.registry
     }

@@ -24,10 +24,8 @@ use lost::LostMembers;
 
 mod findings;
 mod lost;
-#[cfg(feature = "atomr")]
 mod occupants;
 
-#[cfg(feature = "atomr")]
 pub(crate) use occupants::Occupant;
 
 /// How often an absent seed is tried, and a name is resolved that leads to no member.

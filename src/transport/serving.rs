@@ -43,7 +43,7 @@ impl ClusterTransport {
     /// carries under the same name takes precedence. If a handler passes its context on, these values are left out.
     ///
     /// **Every peer that gets a request learns the values,** and could send them as its own. A peer that only sends requests to
-    /// this node, or exchanges raw gossip with it, does not, unless it is a seed or a member of this node's `atomr::Cluster`.
+    /// this node, or exchanges raw gossip with it, does not, unless it is a seed of, or may join, this node's `atomr::Cluster`.
     /// To decide who may call a handler, prefer the peer's
     /// [identity](crate::Peer::identity).
     ///
@@ -67,8 +67,8 @@ impl ClusterTransport {
     }
 
     /// Sets an interceptor: `hook` runs around every handler of this node, for example for authorisation, logging or rate
-    /// limits. Only raw gossip bypasses it, which goes to [`on_gossip`](Self::on_gossip) or a membership adapter.
-    /// `atomr::Cluster` asks the hook which nodes may join.
+    /// limits. Only raw gossip and a membership's heartbeats bypass it. To join an `atomr::Cluster` through this node, a peer has
+    /// to pass the hook with the call `cluster-quic/join`.
     ///
     /// Once this method returns, every further request passes the hook. On another thread, a handler may still be starting for
     /// a request that arrived just before.

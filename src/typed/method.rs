@@ -248,6 +248,36 @@ impl<Q, R, E> Method<Q, R, E> {
         F: Fn(Peer, Q) -> A + Send + Sync + 'static,
         A: Future<Output = Result<R, E>> + Send + 'static,
     {
+        node.start_loopback();
+        node.handlers().calls.insert(self.name, self.entry(node, handler))
+    }
+
+    /// Serves a method of the library itself. Its handler waits neither for a deferred start nor for the application's runtime.
+    pub(crate) fn serve_own<F, A>(
+        self,
+        node: &ClusterTransport,
+        handler: F,
+    ) -> Result<(), HandlerExists>
+    where
+        Q: DeserializeOwned + Send + 'static,
+        R: Serialize + 'static,
+        E: Serialize + 'static,
+        F: Fn(Peer, Q) -> A + Send + Sync + 'static,
+        A: Future<Output = Result<R, E>> + Send + 'static,
+    {
+        let entry =
+            Entry { runs_on_transport: true, awaits_start: false, ..self.entry(node, handler) };
+        node.handlers().calls.insert(self.name, entry)
+    }
+
+    fn entry<F, A>(self, node: &ClusterTransport, handler: F) -> Entry<CallHandler>
+    where
+        Q: DeserializeOwned + Send + 'static,
+        R: Serialize + 'static,
+        E: Serialize + 'static,
+        F: Fn(Peer, Q) -> A + Send + Sync + 'static,
+        A: Future<Output = Result<R, E>> + Send + 'static,
+    {
         let own = Arc::clone(node.node());
         let encode = move |result: Result<R, E>| {
             let encode = || response(|buf| cbor::encode_sharing(&result, buf));
@@ -257,14 +287,13 @@ impl<Q, R, E> Method<Q, R, E> {
                 .map_err(|error| format!("cannot encode the response: {error}"))
         };
         let decode = |request: Bytes| cbor::decode_sharing(&request);
-        node.start_loopback();
         let entry = Entry::new(
             RequestKind::Call,
             Some(self.name),
             CallHandler::new(decode, handler, encode),
         );
         let limit = self.max_concurrency.map(MethodLimit::new);
-        node.handlers().calls.insert(self.name, Entry { limit, ..entry })
+        Entry { limit, ..entry }
     }
 
     /// Like [`serve`](Self::serve), but also passes the handler a clone of `state`, such as an `Arc`. The handler can then be a

@@ -18,17 +18,14 @@ use tokio::time::timeout_at;
 pub use self::gossip::GossipTopic;
 use super::declaration;
 use crate::admission::DEFAULT_TIMEOUT;
-use crate::error::{AssociationError, CallError, HandlerExists, SendError};
+use crate::error::{CallError, HandlerExists, SendError};
 use crate::messaging::tell::dead_letters::DeadLetter;
-use crate::messaging::tell::flush::Unconfirmed;
 use crate::messaging::tell::handler::Handler;
 use crate::payload::cbor;
 use crate::payload::scratch::Scratch;
-use crate::peer::outbound::LostTell;
 use crate::peer::pipeline::intercept::Outcome;
 use crate::peer::status::Choice;
 use crate::peer::{Peer, PeerCore};
-use crate::telemetry::event::LostReason;
 use crate::transport::{ClusterTransport, WeakTransport, no_peer};
 use crate::util::tasks::after;
 use crate::util::yielding::{SERDE_UNIT, consume_budget, use_budget, wait_for_budget};
@@ -190,10 +187,10 @@ impl<T> Topic<T> {
         let encoded = encode(self.name, &node, message, &mut payload.0);
         let send = |member: &Address| {
             let peer = node.peer_or_self(member)?;
-            encoded.as_ref().map_err(refusal)?;
+            encoded.as_ref().map_err(SendError::to_call_error)?;
             peer.core.expire_goodbye();
             let tell = frame(self.name, &payload.0);
-            let receipt = peer.send_confirmed(&tell).map_err(|error| refusal(&error))?;
+            let receipt = peer.send_confirmed(&tell).map_err(|error| error.to_call_error())?;
             Ok((peer, receipt))
         };
         let sent: Vec<(_, Result<_, CallError>)> = members
@@ -207,7 +204,7 @@ impl<T> Topic<T> {
                 tokio::select! {
                     biased;
                     receipt = timeout_at(deadline, receipt) => match receipt {
-                        Ok(receipt) => receipt.map_err(|why| unconfirmed(why, &peer)),
+                        Ok(receipt) => receipt.map_err(|why| why.into_error(&peer)),
                         Err(_) => Err(CallError::DeadlinePassed),
                     },
                     reason = peer.core.unreachable(false, Choice::OnlyThisPeer) => {
@@ -330,42 +327,4 @@ fn encode<T: Serialize>(
 
 fn frame<'a>(topic: &'a str, payload: &'a [u8]) -> RemoteTellRef<'a> {
     RemoteTellRef { target_path: topic, manifest: MANIFEST, payload, sender_path: None }
-}
-
-/// Why a message was not queued.
-pub(crate) fn refusal(error: &SendError<()>) -> CallError {
-    match error {
-        &SendError::TooLarge { len, max, .. } => CallError::TooLarge { len, max },
-        SendError::Encode { error, .. } => CallError::Encode(error.clone()),
-        SendError::Full { scope, .. } => CallError::LaneFull(*scope),
-        SendError::Quarantined(()) => {
-            CallError::Unreachable { reason: AssociationError::Quarantined, sent: false }
-        }
-        _ => CallError::ShuttingDown,
-    }
-}
-
-/// Why `peer` has not confirmed a message that was queued.
-pub(crate) fn unconfirmed(why: Unconfirmed, peer: &Peer) -> CallError {
-    let LostTell { reason, cause, sent } = match why {
-        Unconfirmed::Lost(lost) => lost,
-        Unconfirmed::Cycle(cycle) => return CallError::Cycle { cycle },
-    };
-    match reason {
-        LostReason::HandlerFailed => match cause.as_deref() {
-            Some(cause) => cause.clone(),
-            None => CallError::Failed("the message was not handled: see the peer's log".into()),
-        },
-        LostReason::Expired if sent => CallError::DeadlinePassed,
-        LostReason::Expired => CallError::NotConnected(peer.core.status().why_not_connected()),
-        LostReason::PeerRestarted => CallError::ConnectionLost(AssociationError::Reset),
-        LostReason::ShutDown if sent => CallError::ConnectionLost(AssociationError::ShuttingDown),
-        LostReason::ShutDown => CallError::ShuttingDown,
-        LostReason::Quarantined => {
-            CallError::Unreachable { reason: AssociationError::Quarantined, sent }
-        }
-        LostReason::Unsendable => {
-            unreachable!("such a tell was never queued, so it has no receipt")
-        }
-    }
 }

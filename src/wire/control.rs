@@ -190,7 +190,7 @@ pub(crate) enum Fate {
     Handled,
     /// Its actor has stopped before it took the tell.
     Unhandled,
-    /// Its actor has stopped, and may have taken the tell.
+    /// Its handler has panicked or was cancelled, or may have.
     Interrupted,
 }
 

@@ -1,7 +1,8 @@
 //! The wire format: what the bytes between two nodes mean. `docs/wire.md` is its specification.
 //!
 //! * `address` and `lane` name a node and its lanes.
-//! * `control` has the hello and the other control messages, and `frame` has tells and gossip.
+//! * `control` has the hello and the other control messages, and `frame` has tells and gossip. `mailbox` has the header of
+//!   asks and of messages to entities.
 //! * `bidi` opens a bidirectional stream, which then carries a `call`, a `batch` or `items`. Each request or response
 //!   is a `message`.
 //! * `codec` is bincode, `typed` is the envelope of a typed payload, and `context` has the values of a request.
@@ -18,6 +19,7 @@ pub(crate) mod flow;
 pub(crate) mod frame;
 pub(crate) mod items;
 pub(crate) mod lane;
+pub(crate) mod mailbox;
 pub(crate) mod message;
 pub(crate) mod parts;
 pub(crate) mod tcp;

@@ -27,6 +27,9 @@ const LONG_BYTE_STRING: u8 = 0x5a;
 /// The manifest of a topic's messages.
 pub(crate) const MANIFEST: &str = "cbor";
 
+/// The gossip topic of an actor cluster's membership. Its messages are no requests, so they have no context.
+pub(crate) const MEMBERSHIP_TOPIC: &str = "cluster-quic/membership";
+
 /// Longer payloads are compressed. The rest of a message is for its header.
 pub(crate) const MAX_PLAIN: usize = MAX_FRAME - 16 * 1024;
 /// A compressed payload inflates to at most so many times its length, because the node's budgets count only that length.

@@ -34,7 +34,8 @@ impl Actor for Counter {
     type Msg = u64;
 
     async fn pre_start(&mut self, ctx: &mut Context<Self>) {
-        self.remote.expose_actor(ctx.self_ref().clone());
+        // It is exposed before it starts, also if another thread runs it at once.
+        self.remote.handle_of(ctx.self_ref()).unwrap();
         if let Some(target) = &self.watches {
             self.remote.watch(ctx, target);
             let _ = self.got.send(Got::Number(0));
@@ -84,7 +85,7 @@ impl ActorNode {
         let remote = self.remote.clone();
         let new =
             move || Counter { remote: remote.clone(), got: got.clone(), watches: watches.clone() };
-        let actor = self.system.actor_of(Props::create(new), name).unwrap();
+        let actor = self.remote.spawn(Props::create(new), name).unwrap();
         actor.tell(100);
         while next(&mut results).await != Got::Number(100) {}
         (actor, results)
@@ -320,7 +321,7 @@ async fn a_million_messages_arrive_in_order_and_once_over_broken_connections() {
     let (a, b) = (ActorNode::new(bind()).await, ActorNode::new(bind()).await);
     let (progress, mut arrived) = watch::channel(0);
     let new = move || Order(progress.clone());
-    b.remote.expose_actor(b.system.actor_of(Props::create(new), "order").unwrap());
+    b.remote.spawn(Props::create(new), "order").unwrap();
     b.transport.on_tell_sink(&b.remote).unwrap();
 
     let order = a.select(&b, "order");
@@ -363,11 +364,10 @@ async fn actors_that_stop_slowly_leave_no_exposure_and_no_task() {
     // One task of a new node ends at once.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let before = tasks();
-    for (delay, exposures) in [(Duration::from_millis(5), 1), (Duration::from_secs(5), 2)] {
+    for delay in [Duration::from_millis(5), Duration::from_secs(5)] {
         for n in 0..1000 {
             let props = Props::create(move || SlowToStop(delay));
-            let actor = node.system.actor_of(props, &n.to_string()).unwrap();
-            (0..exposures).for_each(|_| node.remote.expose_actor(actor.clone()));
+            let actor = node.remote.spawn(props, &n.to_string()).unwrap();
             actor.stop();
         }
         tokio::time::sleep(delay + Duration::from_millis(200)).await;

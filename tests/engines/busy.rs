@@ -77,9 +77,7 @@ async fn start(
     let (worker, alarms) = (Worker::default(), Arc::<AtomicU32>::default());
     let spawn = |n: u32| {
         let worker = worker.clone();
-        let actor = system.actor_of(Props::create(move || worker.clone()), &n.to_string()).unwrap();
-        cluster.actors().expose_actor(actor.clone());
-        actor
+        cluster.actors().spawn(Props::create(move || worker.clone()), &n.to_string()).unwrap()
     };
     let actors = Vec::from_iter((0..ACTORS).map(spawn));
     let fill = move |_, (count, job)| {

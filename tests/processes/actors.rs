@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use atomr_core::prelude::{Actor, ActorRef, ActorSystem, Context, Props, async_trait};
+use atomr_core::prelude::{Actor, ActorSystem, Context, Props, async_trait};
 use cluster_quic::atomr::RemoteActors;
 use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::{ClusterTransport, Config};
@@ -39,10 +39,6 @@ impl Node {
         transport.on_tell_sink(&actors).unwrap();
         Self { transport, system, actors }
     }
-
-    fn spawn(&self, number: usize) -> ActorRef<Vec<u8>> {
-        self.system.actor_of(Props::create(|| Slow), &number.to_string()).unwrap()
-    }
 }
 
 #[test]
@@ -60,7 +56,7 @@ fn exposed_actor_takes_little_memory() {
 async fn flood() {
     let simulation = Simulation::new(1, Link::new().rate(125_000_000));
     let (a, b) = (Node::start(&simulation, "a").await, Node::start(&simulation, "b").await);
-    b.actors.expose_actor(b.spawn(0));
+    b.actors.spawn(Props::create(|| Slow), "0").unwrap();
     let slow = a.actors.handle_at(&format!("{}/user/0", b.transport.address())).unwrap();
     for _ in 0..1000 {
         slow.tell_when_ready(vec![0_u8; 100 * 1024]).await.unwrap();
@@ -77,15 +73,19 @@ async fn exposures() {
     const COUNT: usize = 5000;
     let simulation = Simulation::new(1, Link::new());
     let node = Node::start(&simulation, "a").await;
-    let actors = Vec::from_iter((0..COUNT).map(|number| node.spawn(number)));
-    actors.iter().for_each(|actor| actor.tell(Vec::new()));
-    sleep(Duration::from_secs(1)).await;
-    let before = ALLOCATED.current_usage();
-    for actor in &actors {
-        node.actors.handle_of(actor).unwrap().tell(Vec::new());
+    let start = ALLOCATED.current_usage();
+    for number in 0..COUNT {
+        let actor = node.system.actor_of(Props::create(|| Slow), &format!("a{number}"));
+        actor.unwrap().tell(Vec::new());
     }
     sleep(Duration::from_secs(1)).await;
-    let each = (ALLOCATED.current_usage() - before) / COUNT;
+    let plain = ALLOCATED.current_usage() - start;
+    for number in 0..COUNT {
+        let actor = node.actors.spawn(Props::create(|| Slow), &format!("b{number}"));
+        node.actors.handle_of(&actor.unwrap()).unwrap().tell(Vec::new());
+    }
+    sleep(Duration::from_secs(1)).await;
+    let each = (ALLOCATED.current_usage() - start - 2 * plain) / COUNT;
     println!("an exposure: {each} bytes");
     assert!(each < 2000);
 }

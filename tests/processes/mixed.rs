@@ -30,7 +30,7 @@ impl ReleaseProcess {
         Self::start_over("udp", program, certs, system)
     }
 
-    /// `carrier` may also be `actors` or `daemon`, which run atomr over UDP.
+    /// `carrier` may also be `cluster` or `daemon`, which run atomr over UDP.
     fn start_over(
         carrier: &str,
         program: &'static str,

@@ -1,4 +1,4 @@
-//! atomr's actors and daemon on a node of the latest release, against the present code.
+//! A `Cluster` and atomr's daemon on a node of the latest release, against the present code.
 
 use std::time::Duration;
 
@@ -7,60 +7,34 @@ use cluster_quic::atomr::Cluster;
 use cluster_quic::{ClusterTransport, Config, DevCa};
 use kit::Folder;
 
-use super::{OLD, ReleaseProcess, in_each_mix_over};
+use super::{NEW, OLD, ReleaseProcess};
 
-#[test]
-#[ignore = "run by .ci/mixed-versions"]
-fn messages_to_actors_are_handled() {
-    in_each_mix_over("actors", |sender, receiver| {
-        receiver.run("spawn actor");
-        sender.run("tell actor");
-    });
+fn neither_joins_nor_founds(running: &'static str, starting: &'static str) {
+    let certs = Folder::new();
+    DevCa::load_or_create(&*certs).unwrap();
+    let (member, member_address) = ReleaseProcess::start_over("cluster", running, &certs, "demo");
+    let (joiner, joiner_address) = ReleaseProcess::start_over("cluster", starting, &certs, "demo");
+    member.run(&joiner_address);
+    joiner.run(&member_address);
+    // The member has no seed that leads to the joiner, so only its responses can show it.
+    member.run("found-alone");
+    member.until("members?", |members| members == "1");
+    joiner.run("found");
+    let reason = joiner.ask("waits-for?");
+    assert!(reason.contains(&format!("{member_address} runs atomr")), "{reason}");
+    assert_eq!([member.ask("members?"), joiner.ask("members?")], ["1", "0"]);
 }
 
 #[test]
 #[ignore = "run by .ci/mixed-versions"]
-fn death_watch_reports_missing_and_stopped_actors() {
-    in_each_mix_over("actors", |watcher, target| {
-        for name in ["first", "second", "living"] {
-            target.run(&format!("spawn {name}"));
-            watcher.run(&format!("watch {name}"));
-        }
-        watcher.run("watch missing");
-        watcher.until("terminated?", |names| names == "missing");
-        target.run("stop first");
-        watcher.until("terminated?", |names| names == "missing first");
-        watcher.run("stop-remote second");
-        watcher.until("terminated?", |names| names == "missing first second");
-        watcher.run("tell living");
-        assert_eq!(watcher.ask("terminated?"), "missing first second");
-    });
+fn new_node_waits_beside_an_old_member() {
+    neither_joins_nor_founds(OLD, NEW);
 }
 
 #[test]
 #[ignore = "run by .ci/mixed-versions"]
-fn death_watch_survives_reconnects() {
-    in_each_mix_over("actors", |watcher, target| {
-        for name in ["first", "second", "living"] {
-            target.run(&format!("spawn {name}"));
-            watcher.run(&format!("watch {name}"));
-        }
-        for closing in [watcher, target] {
-            let before = closing.ask("connections?");
-            closing.run("disconnect");
-            watcher.run("tell living");
-            assert_ne!(closing.ask("connections?"), before);
-            assert_eq!(watcher.ask("terminated?"), "");
-        }
-        target.run("stop first");
-        watcher.until("terminated?", |names| names == "first");
-        // The watched node must dial to report this one.
-        target.run("disconnect");
-        target.run("stop second");
-        watcher.until("terminated?", |names| names == "first second");
-        watcher.run("tell living");
-        assert_eq!(watcher.ask("terminated?"), "first second");
-    });
+fn old_node_waits_beside_a_new_member() {
+    neither_joins_nor_founds(NEW, OLD);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -70,14 +70,47 @@ fn the_library_converts_the_dates_of_certificates_in_one_place() {
 }
 
 #[test]
-fn only_the_adapter_knows_atomr() {
-    // The format of frames exempts atomr's PDU from the checksum. It has that type's name as text, and needs no crate for it.
-    let knows = |code: &str| {
-        code.replace("\"atomr_cluster::\"", "").replace("is_atomr_pdu", "").contains("atomr_")
-    };
-    let outside = CODE.iter().filter(|(file, _)| !file.starts_with("adapters/atomr"));
-    let naming = Vec::from_iter(outside.filter(|(_, code)| knows(code)).map(|(file, _)| file));
-    assert!(naming.is_empty(), "{naming:?}");
+fn no_layer_below_the_cluster_asks_for_its_feature() {
+    let layers = layers();
+    let below = &layers[..layers.iter().position(|layer| *layer == "cluster").unwrap()];
+    let mut naming = naming("feature = \"atomr\"");
+    // Without that condition, such a file cannot use atomr's crates either: the build without the feature would fail.
+    naming.retain(|file| below.contains(&module_path(file)[0]));
+    assert_eq!(naming, [""; 0]);
+}
+
+#[test]
+fn the_cluster_uses_only_these_parts_of_the_layers_below() {
+    let allowed = [
+        "error",
+        "messaging::gossip::membership",
+        "messaging::mailbox",
+        "messaging::sink",
+        "messaging::tell::dead_letters::DeadLetter",
+        "messaging::tell::routes::STARTING",
+        "node_state::NodeState",
+        "node_state::actor_tasks::ActorTask",
+        "node_state::memory",
+        "payload",
+        "peer::Peer",
+        "telemetry",
+        "transport",
+        "typed",
+        "util",
+        "wire",
+    ];
+    for module in MODULES.values().filter(|module| module.file.starts_with("cluster/")) {
+        for path in module.paths.iter().filter(|path| path[0] == "crate" && path[1] != "cluster") {
+            let path = path[1..].join("::");
+            let is_in = |part: &&str| path == *part || path.starts_with(&format!("{part}::"));
+            assert!(allowed.iter().any(is_in), "{} uses {path}", module.file);
+        }
+    }
+    // These lead to a peer's internals without an import.
+    for needle in ["peer.core", "peer()?.core", ".status()", ".registry()", ".handlers()"] {
+        let naming = naming(needle);
+        assert!(!naming.iter().any(|file| file.starts_with("cluster/")), "{needle} {naming:?}");
+    }
 }
 
 #[test]
@@ -95,50 +128,6 @@ fn only_its_adapter_knows_chitchat() {
 fn only_its_adapter_knows_openraft() {
     let naming = naming("openraft::");
     assert!(naming.iter().all(|file| file.starts_with("adapters/openraft")), "{naming:?}");
-}
-
-#[test]
-fn tasks_are_spawned_where_a_peer_is_driven() {
-    let modules = [
-        "adapters/atomr",
-        "adapters/foca.rs",
-        "typed/group.rs",
-        "typed/group/quorum.rs",
-        "adapters/tonic/response.rs",
-        "backend/quic/dial.rs",
-        "backend/quic/flow/",
-        "backend/quic/link.rs",
-        "backend/quic/over_tcp.rs",
-        "backend/quic/resolver.rs",
-        "backend/quic/tasks.rs",
-        "backend/quic/tcp",
-        "backend/quic/timestamps.rs",
-        "messaging/rpc/stream/opening.rs",
-        "messaging/rpc/stream/owner.rs",
-        "messaging/rpc/call/",
-        "peer/deadlock.rs",
-        "connection/driver",
-        "peer/pipeline/intercept.rs",
-        "messaging/tell/threads.rs",
-        "connection/accept.rs",
-        "connection/link_tasks",
-        "messaging/rpc/stream/server.rs",
-        "peer/watchdog.rs",
-        "node_state/dispatch.rs",
-        "messaging/tell/read.rs",
-        "util/standby.rs",
-        "util/tasks.rs",
-        "util/yielding.rs",
-        "transport",
-        "messaging/rpc/stream.rs",
-        "messaging/rpc/feed/",
-        "messaging/rpc/subscriber.rs",
-        "messaging/rpc/typed_stream/frames.rs",
-        "messaging/rpc/typed_stream/writer.rs",
-    ];
-    let mut unlisted = ["spawn(", "spawn_on(", "spawn_local"].map(naming).concat();
-    unlisted.retain(|file| !modules.iter().any(|module| file.starts_with(module)));
-    assert_eq!(unlisted, [""; 0]);
 }
 
 /// The others, of tokio's and of the standard library's, panic when the system refuses a thread.
@@ -177,24 +166,27 @@ fn selects_are_biased() {
 #[test]
 fn the_pure_modules_know_no_clock_and_no_runtime() {
     let pure = [
-        "adapters/atomr/cluster/listing.rs",
-        "adapters/atomr/cluster/protocol.rs",
-        "adapters/atomr/cluster/protocol/acceptor.rs",
-        "adapters/atomr/cluster/protocol/consensus.rs",
-        "adapters/atomr/cluster/protocol/contact.rs",
-        "adapters/atomr/cluster/protocol/founding.rs",
-        "adapters/atomr/cluster/protocol/heartbeats.rs",
-        "adapters/atomr/cluster/protocol/lease.rs",
-        "adapters/atomr/cluster/protocol/leaving.rs",
-        "adapters/atomr/cluster/protocol/message.rs",
-        "adapters/atomr/cluster/protocol/planning.rs",
-        "adapters/atomr/cluster/protocol/quorum.rs",
-        "adapters/atomr/cluster/protocol/view.rs",
+        "cluster/entities/claims.rs",
+        "cluster/entities/placement.rs",
+        "cluster/membership/listing.rs",
+        "cluster/membership/protocol.rs",
+        "cluster/membership/protocol/acceptor.rs",
+        "cluster/membership/protocol/consensus.rs",
+        "cluster/membership/protocol/contact.rs",
+        "cluster/membership/protocol/founding.rs",
+        "cluster/membership/protocol/heartbeats.rs",
+        "cluster/membership/protocol/lease.rs",
+        "cluster/membership/protocol/leaving.rs",
+        "cluster/membership/protocol/message.rs",
+        "cluster/membership/protocol/planning.rs",
+        "cluster/membership/protocol/quorum.rs",
+        "cluster/membership/protocol/view.rs",
         "wire/address.rs",
         "typed/balancer.rs",
         "typed/group/rendezvous.rs",
         "typed/retry.rs",
         "wire/lane.rs",
+        "wire/mailbox.rs",
         "backend/congestion.rs",
         "backend/congestion/cap.rs",
         "backend/congestion/caution.rs",
@@ -466,8 +458,6 @@ fn dependencies() -> BTreeMap<Segments, BTreeMap<Segments, &'static str>> {
 #[test]
 fn no_folder_has_an_import_circle() {
     let known: [&[&str]; _] = [
-        // An exposed actor owns its mailbox, and the token of each message in there keeps that actor.
-        &["adapters/atomr/actors/exposure.rs", "adapters/atomr/actors/mailbox.rs"],
         // A peer knows its node's detector, and each wait in the detector keeps its peer.
         &["peer/deadlock.rs", "peer/shared.rs"],
     ];

@@ -84,8 +84,8 @@ impl Engine {
             _ => {}
         });
         let cluster = Cluster::builder(system, node).roles([own.to_string()]).events(bus);
-        actors::serve(system, cluster.actors(), cx);
-        // The workload's interceptor wants values that only a real request has.
+        actors::serve(cluster.actors(), cx);
+        // The workload's interceptor wants values that only its own requests have.
         let cluster = cluster.admit(|peer| peer.identity().is_some());
         let cluster = cluster.lease(Duration::from_secs_f64(lease.0)).join(seeds).unwrap();
         // The seeds are one name, for which founding would take most of a short run.

@@ -25,7 +25,6 @@ impl<M: Send + 'static> Actor for Inbox<M> {
 
 struct Node {
     transport: ClusterTransport,
-    system: ActorSystem,
     actors: RemoteActors,
 }
 
@@ -34,7 +33,7 @@ impl Node {
         let system = ActorSystem::create("sys", Default::default()).await.unwrap();
         let actors = RemoteActors::new(&system, &transport);
         transport.on_tell_sink(&actors).unwrap();
-        Self { transport, system, actors }
+        Self { transport, actors }
     }
 
     async fn pair() -> [Self; 2] {
@@ -45,7 +44,7 @@ impl Node {
     fn inbox<M: DeserializeOwned + Send + 'static>(&self) -> UnboundedReceiver<M> {
         let (sender, arrived) = unbounded_channel();
         let props = Props::create(move || Inbox(sender.clone()));
-        self.actors.expose_actor(self.system.actor_of(props, "inbox").unwrap());
+        self.actors.spawn(props, "inbox").unwrap();
         arrived
     }
 

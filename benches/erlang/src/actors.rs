@@ -126,8 +126,7 @@ pub(crate) async fn run<P: Payload>(child: &Child, payload: P) -> Result<()> {
     let names = (0..load.targets).map(|n| format!("worker-{n}"));
     if child.server.is_none() {
         for name in names.filter(|_| !load.are_entities).chain(["echo".into()]) {
-            actors
-                .expose_actor(system.actor_of(Props::create(|| Worker::<P>(PhantomData)), &name)?);
+            actors.spawn(Props::create(|| Worker::<P>(PhantomData)), &name)?;
         }
         return serve_at(&server).await;
     }

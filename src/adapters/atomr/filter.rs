@@ -23,10 +23,10 @@ use tokio::task::unconstrained;
 
 use super::lost_members::lost_member;
 use super::notices::{
-    introduction, is_departing, is_introduction, name_incarnation, notice, own_entry,
-    take_incarnations,
+    introduction, is_departing, name_incarnation, notice, own_entry, take_incarnations,
 };
 use super::send_unfiltered;
+use crate::cluster::daemon::is_introduction;
 use crate::messaging::sink::{GossipInbox, GossipReceiver, Handover};
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::util::sync::Mutex;

@@ -9,6 +9,7 @@ use tokio::task::coop;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::notices;
+use crate::cluster::daemon::refusal_key;
 
 /// Makes `daemon` a member of the cluster that `seed` belongs to.
 ///
@@ -42,8 +43,7 @@ pub async fn join_through(
         return Err(JoinError::Own { address: own });
     }
     let was_up = AtomicBool::new(false);
-    let refusals =
-        || daemon.snapshot().version.versions.get(&notices::refusal_key(seed, &own)).copied();
+    let refusals = || daemon.snapshot().version.versions.get(&refusal_key(seed, &own)).copied();
     let refused_before = refusals();
     daemon.join(Member::new(own.clone(), roles.clone()));
     // A round marks it `Up`. Until then, a member that still gossips to this port would learn the entry as `Joining`, and send it back.

@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::peer::Peer;
-use crate::telemetry::stats::{PeerState, PeerStats};
+use crate::telemetry::stats::PeerStats;
 use crate::transport::ClusterTransport;
 use crate::util::tasks::Pulse;
 use crate::wire::address::Address;
@@ -117,19 +117,5 @@ pub(super) fn lost_member(
     transport: &ClusterTransport,
     member: &AtomrAddress,
 ) -> Option<PeerStats> {
-    lost_peer(transport, &Address::try_from(member).ok()?)
-}
-
-/// Returns the peer's statistics if this node cannot reach it. A peer whose connection was closed as idle is
-/// not lost. A lost peer stays lost even when nobody sends to it and it is no longer dialled.
-pub(super) fn lost_peer(transport: &ClusterTransport, address: &Address) -> Option<PeerStats> {
-    transport.peer_stats(address).filter(|peer| match peer.state {
-        PeerState::Connected => false,
-        PeerState::Connecting => true,
-        // A quarantined peer is not dialled, so it may have no error.
-        PeerState::Idle => {
-            peer.quarantined.is_some()
-                || !matches!(peer.last_error, None | Some(crate::error::AssociationError::Idle))
-        }
-    })
+    transport.lost_peer(&Address::try_from(member).ok()?)
 }

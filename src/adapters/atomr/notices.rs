@@ -1,7 +1,6 @@
 //! The envelopes that this library adds to the gossip of atomr's daemons, which merge them like any other.
 
 use std::collections::HashMap;
-use std::time::UNIX_EPOCH;
 
 use atomr_cluster::{
     GossipPdu, Member, MemberStatus, MembershipState, Reachability, ReachabilityStatus, VectorClock,
@@ -46,28 +45,6 @@ fn envelope(from: &AtomrAddress, member: Member, reachability: Reachability) -> 
     }
     let state = MembershipState { members: vec![member], reachability };
     GossipPdu::Envelope { from: from.to_string(), version, state }
-}
-
-/// A daemon's own envelopes have no reachability records.
-pub(super) fn is_introduction(state: &MembershipState) -> bool {
-    let [Member { address, .. }] = &state.members[..] else { return false };
-    state.reachability.records.contains_key(&(address.clone(), address.clone()))
-}
-
-/// The response of a `Cluster` to `pdu`, if that is a daemon's request to join. The daemon merges its clock, where `join_through`
-/// finds it. The time makes each refusal greater than the one before.
-pub(super) fn refusal(own: &Address, daemon: &Address, pdu: &GossipPdu) -> Option<GossipPdu> {
-    let GossipPdu::Envelope { state, .. } = pdu else { return None };
-    is_introduction(state).then(|| {
-        let micros = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
-        let versions = [(refusal_key(&own.into(), &daemon.into()), micros)].into();
-        let (version, state) = (VectorClock { versions }, MembershipState::new());
-        GossipPdu::Envelope { from: own.to_string(), version, state }
-    })
-}
-
-pub(super) fn refusal_key(seed: &AtomrAddress, daemon: &AtomrAddress) -> String {
-    format!("{seed} refuses {daemon}")
 }
 
 pub(super) fn is_departing(member: &Member) -> bool {

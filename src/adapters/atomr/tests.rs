@@ -1,4 +1,5 @@
 use super::*;
+use crate::wire::address::SCHEME;
 
 #[test]
 fn addresses_convert_both_ways() {

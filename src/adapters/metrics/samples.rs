@@ -1,6 +1,7 @@
 //! Turns the statistics of the node and its peers into values of metrics.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use super::table::{self as t, Kind, Metric};
@@ -220,6 +221,8 @@ pub(super) fn of_node(
     samples.gauges.insert(series(&t::HELD, None), node.held_bytes() as f64);
     samples.gauges.insert(series(&t::MEMORY_USED, None), node.used_memory() as f64);
     samples.gauges.insert(series(&t::MEMORY_TOTAL, None), node.total_memory() as f64);
+    let late_replies = node.node().late_replies.load(Ordering::Relaxed);
+    samples.counters.insert(series(&t::LATE_REPLIES, None), late_replies);
     if let Some(cluster) = *node.node().cluster_stats.lock() {
         let mut gauge = |metric, word, value| samples.gauges.insert(series(metric, word), value);
         for (status, count) in cluster.members {

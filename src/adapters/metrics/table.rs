@@ -73,6 +73,7 @@ metrics! {
     UNREACHABLE_MEMBERS = Gauge "members_unreachable" Count Node, "Members that do not acknowledge this node's heartbeats.";
     VIEW = Gauge "view_number" Count Node, "The number of the list of members that this node has. Members that agree have the same.";
     LEASE = Gauge "lease_remaining_seconds" Seconds Node, "Time until this member downs itself, unless the others renew its lease.";
+    LATE_REPLIES = Counter "late_replies_total" Count Node, "Replies of actors and entities that have arrived after their ask had ended.";
     ENTITIES = Gauge "entities" Count Node, "Entities and singletons that run on this node.";
     ENTITY_MOVES = Counter "entity_moves_total" Count Node, "Entities that this node has stopped because they have another owner.";
     ENTITY_BUFFERED = Gauge "entity_messages_buffered" Count Node, "Messages that wait on this node because their entity is moving, or has no reachable owner.";

@@ -34,8 +34,8 @@ pub(crate) struct Down {
 }
 
 const AFTER_HELP: &str = "\
-The node must run an atomr::Cluster. Except for ready, it responds only if it would admit this \
-client's certificate and context as a member's.
+The node must run an atomr::Cluster. Its interceptor sees members, down and found as the calls \
+cluster-quic/members, cluster-quic/down and cluster-quic/found. Any client may use ready.
 
 Examples:
   cluster-quic members shop-0.internal:4400
@@ -113,13 +113,17 @@ impl Operation {
         self.visit.run(async |client, to, limit| {
             let client = client.upgrade().ok_or(Failure::Told)?;
             client.set_context(&context).map_err(Failure::usage)?;
-            let report = operate(&client, &to, request(&to)?, limit).await.map_err(|error| {
-                let kind = if error == NoReport::Refused { "refused" } else { "no_response" };
+            let request = request(&to)?;
+            let report = operate(&client, &to, &request, limit).await.map_err(|error| {
+                let kind = match error {
+                    NoReport::Refused { .. } | NoReport::NotAdmitted => "refused",
+                    NoReport::Silent | NoReport::Failed(_) => "no_response",
+                };
                 crate::say(&format!("{kind}: {error}"));
                 Failure::Code(NOT_HANDLED, String::new())
             })?;
             let text = if self.json {
-                escape_json(&to_json(&report).to_string())
+                escape_json(&to_json(&request, &report).to_string())
             } else {
                 describe(&report)
             };
@@ -128,8 +132,8 @@ impl Operation {
     }
 }
 
-fn to_json(report: &Report) -> Value {
-    let Report { request, is_done, status, waits_for, view, members } = report;
+fn to_json(request: &Request, report: &Report) -> Value {
+    let Report { is_done, status, waits_for, view, members } = report;
     if *request == Request::Status {
         return json!({ "ok": is_done, "status": status, "waits_for": waits_for });
     }

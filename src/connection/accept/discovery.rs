@@ -48,7 +48,6 @@ pub(crate) trait Discovery: Send + Sync {
     fn identify(self: Arc<Self>, record: Address) -> Pending<Found>;
 
     /// See [`Backend::is_absent`].
-    #[cfg(feature = "atomr")]
     fn is_absent(&self, record: &Address) -> bool;
 
     /// Like [`identify`](Self::identify), but also from spare ports. A load balancer keeps leading the listening port to the node
@@ -67,7 +66,6 @@ impl<B: Backend> Discovery for Hub<B> {
         Box::pin(async move { identify_from(&self, &record, None).await })
     }
 
-    #[cfg(feature = "atomr")]
     fn is_absent(&self, record: &Address) -> bool {
         self.backend.is_absent(record)
     }

@@ -23,7 +23,7 @@ use crate::util::text::escape_truncated;
 use crate::wire::context::Values;
 use crate::wire::frame::{FrameError, RemoteTellRef, gossip_checksum, next_frame, topic_message};
 use crate::wire::lane::Lane;
-use crate::wire::typed::split_context;
+use crate::wire::typed::{MEMBERSHIP_TOPIC, split_context};
 
 /// What a frame in the backlog takes beyond its bytes.
 const OVERHEAD: usize = 48;
@@ -92,9 +92,18 @@ pub(crate) async fn read<L: BackendLink>(
                     if let Some(next) = gossip_checksum(frame) {
                         announced = next;
                         messages -= 1;
-                    } else if let Some(message) = topic_message(frame) {
+                        continue;
+                    }
+                    if let Some(message) = topic_message(frame) {
                         report(peer, take_topic(pipeline, handlers, &from, &message));
-                    } else if !deliver_unless_topics(peer, handlers, frame, checksum).await {
+                        continue;
+                    }
+                    if let Some(membership) = handlers.membership()
+                        && membership.takes_raw_gossip(&from, frame)
+                    {
+                        continue;
+                    }
+                    if !deliver_unless_topics(peer, handlers, frame, checksum).await {
                         if !backlog().has_capacity(frame, budget) {
                             // The inbox may have capacity.
                             yield_now().await;
@@ -134,6 +143,12 @@ fn take_topic(
     let values =
         Values::decode(values).ok_or_else(|| FrameError::Decode("malformed context".into()))?;
     let (from, lookup) = (from.clone().with_request(values, None), || handlers.topics.get(name));
+    if name == MEMBERSHIP_TOPIC {
+        // A node that has yet to join, or is no member any more, gets heartbeats too. That is nobody's fault.
+        let Some(membership) = handlers.membership() else { return Ok(()) };
+        let received = membership.on_message(&from, payload);
+        return received.map_err(|error| FrameError::Decode(format!("topic `{name}`: {error}")));
+    }
     let run = |entry: Arc<Entry<TopicHandler>>, from| {
         std::future::ready((entry.handler)(&from, payload).map_err(CallError::QuestionRefused))
     };

@@ -53,7 +53,7 @@ impl DeadLetter<'_> {
     ///
     /// That is true if the tell was never sent. It is also true if the reason is [`LostReason::HandlerFailed`], because such a
     /// tell becomes a dead letter only if the peer had no handler for it, could not decode it, or refused it. The exception has the
-    /// cause [`Failed`](CallError::Failed): an atomr actor has stopped, and may have taken the message.
+    /// cause [`Failed`](CallError::Failed): an actor or an entity has panicked or stopped, and may have handled the message.
     pub fn is_unhandled(&self) -> bool {
         let is_interrupted = matches!(self.cause, Some(CallError::Failed(_)));
         !self.sent || (self.reason == LostReason::HandlerFailed && !is_interrupted)

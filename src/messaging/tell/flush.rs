@@ -5,11 +5,12 @@ use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 
-use crate::error::{Cycle, FlushError, SendError};
+use crate::error::{AssociationError, CallError, Cycle, FlushError, SendError};
 use crate::peer::deadlock::{self, Goal};
 use crate::peer::inbound::activity::TellId;
 use crate::peer::outbound::{LostTell, Receipt, TellLane};
 use crate::peer::{Peer, PeerCore};
+use crate::telemetry::event::LostReason;
 use crate::util::yielding::consume_budget;
 use crate::wire::frame::RemoteTellRef;
 
@@ -17,6 +18,35 @@ use crate::wire::frame::RemoteTellRef;
 pub(crate) enum Unconfirmed {
     Lost(LostTell),
     Cycle(Cycle),
+}
+
+impl Unconfirmed {
+    /// The cause for a caller that awaits the tell's outcome at `peer`.
+    pub(crate) fn into_error(self, peer: &Peer) -> CallError {
+        let LostTell { reason, cause, sent } = match self {
+            Self::Lost(lost) => lost,
+            Self::Cycle(cycle) => return CallError::Cycle { cycle },
+        };
+        match reason {
+            LostReason::HandlerFailed => match cause.as_deref() {
+                Some(cause) => cause.clone(),
+                None => CallError::Failed("the message was not handled: see the peer's log".into()),
+            },
+            LostReason::Expired if sent => CallError::DeadlinePassed,
+            LostReason::Expired => CallError::NotConnected(peer.core.status().why_not_connected()),
+            LostReason::PeerRestarted => CallError::ConnectionLost(AssociationError::Reset),
+            LostReason::ShutDown if sent => {
+                CallError::ConnectionLost(AssociationError::ShuttingDown)
+            }
+            LostReason::ShutDown => CallError::ShuttingDown,
+            LostReason::Quarantined => {
+                CallError::Unreachable { reason: AssociationError::Quarantined, sent }
+            }
+            LostReason::Unsendable => {
+                unreachable!("such a tell was never queued, so it has no receipt")
+            }
+        }
+    }
 }
 
 /// How far a message to an actor has to get.
@@ -38,8 +68,8 @@ impl Peer {
     /// While the peer is disconnected, a flush waits until the tells expire after `retention`. If the peer is connected and its
     /// handler is stuck, the wait has no time limit. Add a timeout if that matters.
     ///
-    /// A message to an atomr actor counts as handled when the actor has finished it. But a flush in an actor or in a tell handler
-    /// is only certain to wait until it is in the mailbox, because that actor may be waiting for the caller.
+    /// A message to an atomr actor counts as handled when the actor has finished it. But a flush in an exposed actor, an entity or a
+    /// tell handler is only certain to wait until it is in the mailbox, because that actor may be waiting for the caller.
     ///
     /// # In a tell handler
     /// A tell is acknowledged when its handler returns, so handlers that flush to each other would deadlock. The nodes detect
@@ -145,7 +175,7 @@ impl Peer {
     }
 
     /// Awaits `wait`, unless it is part of a deadlock. Allocates nothing if `wait` is ready at once.
-    pub(super) fn unless_cycle<F: Future>(
+    pub(in crate::messaging) fn unless_cycle<F: Future>(
         &self,
         mut wait: Pin<&mut F>,
         goal: impl Fn() -> Goal,

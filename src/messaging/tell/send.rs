@@ -89,7 +89,7 @@ impl Peer {
     }
 
     /// Waits for capacity in the lane of `routed`, which must be pinned, and pushes `tell` there.
-    pub(super) async fn wait_and_push(
+    pub(in crate::messaging) async fn wait_and_push(
         &self,
         routed: &Routed<'_>,
         tell: &impl Claim,
@@ -133,7 +133,7 @@ impl PeerCore {
     /// Handles the result of a push. If the lane has no writer yet, wakes the driver to connect. If the tell
     /// was refused, hands it back.
     #[inline]
-    pub(super) fn pushed<T>(
+    pub(in crate::messaging) fn pushed<T>(
         &self,
         pushed: Result<Pushed, Refused>,
         tell: T,

@@ -25,7 +25,6 @@ pub(crate) struct PeerMemory {
     pub(crate) gossip: Arc<Holder>,
     pub(crate) tells: Arc<Holder>,
     /// Its messages that wait for this node's actors.
-    #[cfg(feature = "atomr")]
     pub(crate) mailboxes: Arc<Holder>,
     /// Requests up to 64 KiB. Larger ones have a holder for each method.
     pub(crate) requests: Arc<Holder>,
@@ -53,7 +52,6 @@ impl PeerMemory {
             unread: holder(Need::Urgent, "unread items from"),
             gossip: holder(Need::Urgent, "gossip from"),
             tells: holder(Need::Ordinary, "tells from"),
-            #[cfg(feature = "atomr")]
             mailboxes: holder(Need::Ordinary, "messages in mailboxes from"),
             requests: holder(Need::Ordinary, "requests from"),
             arriving: holder(Need::Ordinary, "responses and items from"),

@@ -62,7 +62,6 @@ pub(crate) enum Goal {
     /// Capacity in this lane.
     Capacity(u8),
     /// Room in the mailbox of this actor.
-    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
     Window(TargetHash),
 }
 
@@ -114,7 +113,7 @@ pub(super) enum Holder {
     Spawned(TellId),
     /// It reads the tell channel, so every lane may wait for it.
     Reader(Caller),
-    /// It may be an actor, so the tells in mailboxes may wait for it.
+    /// It is an actor, so the tells in mailboxes may wait for it.
     Actor(task::Id),
 }
 
@@ -129,7 +128,7 @@ impl Holder {
             .map(Self::Handler)
             .or_else(|| reader.filter(|reader| *reader == Caller::current()).map(Self::Reader))
             .or_else(|| handle.0.clone().filter(TellId::is_unfinished).map(Self::Spawned))
-            .or_else(|| task::try_id().filter(|id| actors.may_have(*id)).map(Self::Actor))
+            .or_else(|| task::try_id().filter(|id| actors.contains(*id)).map(Self::Actor))
     }
 
     /// Whether it may still hold up any lane or mailbox.
@@ -137,7 +136,7 @@ impl Holder {
         match self {
             Self::Handler(tell) | Self::Spawned(tell) => tell.is_unfinished(),
             Self::Reader(caller) => reader == Some(*caller),
-            Self::Actor(id) => actors.may_have(*id),
+            Self::Actor(id) => actors.contains(*id),
         }
     }
 

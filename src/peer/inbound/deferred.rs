@@ -51,7 +51,6 @@ struct Lost {
 /// One deferred tell. Its holder must [settle](Self::settle) it.
 #[derive(Debug)]
 #[must_use]
-#[cfg_attr(not(feature = "atomr"), expect(dead_code))]
 pub(crate) struct Deferral {
     tells: Arc<DeferredTells>,
     number: u64,
@@ -67,7 +66,6 @@ pub(crate) struct Report {
 
 impl DeferredTells {
     /// Charges `bytes` to `holder` until the tell is settled. Call this before the lane passes the tell's `number`.
-    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
     pub(crate) fn defer(
         self: &Arc<Self>,
         inbound: &Arc<Inbound>,
@@ -150,7 +148,6 @@ fn messages(
     runs.chunks(Control::MAX_RUNS).map(move |runs| message(runs.to_vec()))
 }
 
-#[cfg_attr(not(feature = "atomr"), expect(dead_code))]
 impl Deferral {
     pub(crate) fn settle(self, fate: Fate) {
         let Self { tells, number, bytes } = self;

@@ -285,7 +285,6 @@ impl Taken {
     }
 
     /// The sequence number of the next frame, and where to defer it.
-    #[cfg(feature = "atomr")]
     pub(crate) fn next_deferred(&self) -> (u64, &Arc<DeferredTells>) {
         (self.next, &self.progress.deferred)
     }

@@ -87,7 +87,6 @@ pub(crate) struct Trace {
 }
 
 #[derive(Clone, Copy)]
-#[cfg_attr(not(feature = "atomr"), expect(dead_code))]
 pub(crate) enum Position {
     Held { target: TargetHash, serial: u64 },
     InLane { lane: u8, number: u64 },
@@ -104,7 +103,6 @@ impl Outboxes {
     }
 
     /// Appends `tell` to its outbox.
-    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
     pub(crate) fn hold(
         &self,
         state: &mut State,
@@ -188,7 +186,6 @@ impl Outboxes {
     }
 
     /// Gives up one held message.
-    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
     pub(crate) fn withdraw(
         &self,
         state: &mut State,
@@ -245,7 +242,6 @@ impl State {
     }
 
     /// Counts `ticket` as in flight, if its message may go to a lane at once.
-    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
     pub(crate) fn try_issue(&mut self, ticket: Ticket) -> bool {
         let window = self.window();
         let outbox = self.by_target.entry(ticket.target).or_default();
@@ -258,13 +254,11 @@ impl State {
     }
 
     /// Notified when the outbox of `ticket` changes. It must have been refused just now.
-    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
     pub(crate) fn changed(&mut self, ticket: Ticket) -> Arc<Notify> {
         Arc::clone(self.by_target.entry(ticket.target).or_default().changed.get_or_insert_default())
     }
 
     /// `None` if all messages to `target` are settled. Otherwise notified when that may have changed, unless some are held.
-    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
     pub(crate) fn unsettled(&mut self, target: TargetHash) -> Option<OwnedNotified> {
         Some(
             Arc::clone(self.by_target.get_mut(&target)?.changed.get_or_insert_default())
@@ -273,7 +267,6 @@ impl State {
     }
 
     /// Takes back the frames that are held for `target`.
-    #[cfg_attr(not(feature = "atomr"), expect(dead_code))]
     pub(crate) fn recall(&mut self, target: TargetHash) -> Vec<BytesMut> {
         let held = Vec::from_iter(std::iter::from_fn(|| Some(self.remove(target, 0)?.frames)));
         self.tidy(target);

@@ -97,7 +97,6 @@ fn a_full_lane_refuses_until_it_is_acknowledged() {
     push(&lane, n, 1000).unwrap();
 }
 
-#[cfg(feature = "atomr")]
 #[test]
 fn tells_over_budget_keep_others_out_until_there_is_room() {
     let node = Arc::new(Budget::new(4 * CHUNK));

@@ -66,6 +66,8 @@ pub(crate) struct Entry<H> {
     pub(crate) cancellable: bool,
     /// Whether the handler of a call only forwards it, and so need not wait for the application's runtime.
     pub(crate) runs_on_transport: bool,
+    /// Whether the handler of a call waits for a deferred start.
+    pub(crate) awaits_start: bool,
     pub(crate) limit: Option<MethodLimit>,
     /// Each response of its calls that is charged to the node's memory holds a receiver.
     pub(crate) unsent: watch::Sender<()>,
@@ -79,6 +81,7 @@ impl<H> Entry<H> {
             registration,
             cancellable: true,
             runs_on_transport: false,
+            awaits_start: true,
             limit: None,
             unsent: watch::Sender::default(),
             handler,

@@ -88,7 +88,6 @@ impl Interval {
     }
 
     /// The next tick is a whole period from now.
-    #[cfg(feature = "atomr")]
     pub(crate) fn reset(&mut self) {
         self.next.as_mut().reset(Instant::now() + self.period);
     }

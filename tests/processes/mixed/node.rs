@@ -47,10 +47,9 @@ async fn main() {
     let identity = || ca.identity(&["127.0.0.1"]).unwrap();
     let config = Config::builder(&args[2]).bind(([127, 0, 0, 1], 0).into());
     let config = services::configure(config, &args[3]);
-    let config = if args[3] == "actors" { atomr::configure(config) } else { config };
     let node = ClusterTransport::bind(config.build().unwrap(), &identity()).unwrap();
     match &*args[3] {
-        "actors" => return atomr::run_actors(&node).await,
+        "cluster" => return atomr::run_cluster(&node).await,
         "daemon" => return atomr::run_daemon(&node).await,
         _ => {}
     }

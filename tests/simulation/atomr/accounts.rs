@@ -114,13 +114,28 @@ fn report(id: usize, is_unhandled: bool) {
     });
 }
 
+/// The CBOR in a letter for an actor or an entity, without the header and the mark that docs/wire.md specifies.
+pub(super) fn typed_message<'a>(letter: &DeadLetter<'a>) -> &'a [u8] {
+    match *letter.tell.payload {
+        [0xfe, 0x48, _, high, low, ref rest @ ..] => {
+            &rest[usize::from(u16::from_be_bytes([high, low])) + 1..]
+        }
+        _ => &letter.tell.payload[1..],
+    }
+}
+
+/// Whether the letter is a message that an owner has failed to return. Its sender reports that too.
+fn is_returned(letter: &DeadLetter<'_>) -> bool {
+    matches!(letter.tell.payload, [0xfe, 0x48, flags, ..] if flags & 8 != 0)
+}
+
 pub(super) fn on_dead_letter(letter: &DeadLetter<'_>) {
     #[derive(Deserialize)]
     struct OnlyId {
         id: usize,
     }
-    if letter.tell.manifest == std::any::type_name::<Job>() {
-        let OnlyId { id } = decode_typed(&letter.tell.payload[1..]).unwrap();
+    if letter.tell.manifest == std::any::type_name::<Job>() && !is_returned(letter) {
+        let OnlyId { id } = decode_typed(typed_message(letter)).unwrap();
         report(id, letter.is_unhandled());
     }
 }

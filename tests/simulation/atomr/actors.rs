@@ -107,12 +107,7 @@ impl Node {
         behaviour: impl Fn(&mut Context<Closure<M>>, M) + Send + Sync + 'static,
     ) -> ActorRef<M> {
         let behaviour: Behaviour<M> = Arc::new(behaviour);
-        let actor = self
-            .system
-            .actor_of(Props::create(move || Closure(Arc::clone(&behaviour))), name)
-            .unwrap();
-        self.actors.expose_actor(actor.clone());
-        actor
+        self.actors.spawn(Props::create(move || Closure(Arc::clone(&behaviour))), name).unwrap()
     }
 
     /// Starts an actor that passes its messages on to a channel.
@@ -181,20 +176,15 @@ async fn reply_goes_to_the_remote_actor_that_a_local_sender_has_named() {
     assert_eq!((at_a.len(), at_b.try_recv()), (0, Ok(7)));
 }
 
-/// Its predecessor's mailbox closes only after the name is free. Here two systems stand for that moment.
 #[tokio::test(start_paused = true)]
-async fn handle_of_exposes_an_actor_that_has_the_path_of_another() {
+async fn handle_of_an_actor_that_is_not_exposed_fails_with_the_step() {
     let (_simulation, [a, other]) = nodes(Link::new()).await;
-    let (_, before) = a.inbox::<u32>("worker");
-    let (successor, mut after) = other.inbox::<u32>("worker");
-    a.actors.handle_of(&successor).unwrap().tell(7);
-    sleep(secs(1)).await;
-    assert_eq!((before.len(), after.try_recv()), (0, Ok(7)));
-
-    let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
-    let exposed_once = tasks();
-    a.actors.handle_of(&successor.clone()).unwrap();
-    assert_eq!(tasks(), exposed_once);
+    let (exposed, _inbox) = a.inbox::<u32>("worker");
+    // It has the same path, as a successor has while its predecessor stops.
+    let (plain, _inbox) = other.inbox::<u32>("worker");
+    let error = a.actors.handle_of(&plain).unwrap_err().to_string();
+    assert!(error.ends_with("start it with `RemoteActors::spawn` or `spawn_child`"), "{error}");
+    assert!(a.actors.handle_of(&exposed).is_ok());
 }
 
 #[tokio::test(start_paused = true)]
@@ -296,12 +286,8 @@ async fn handle_in_a_message_works_on_any_node() {
     for node in &nodes {
         node.spawn("greeter", |_, (n, to): (usize, ActorHandle<usize>)| to.tell(n));
     }
-    // `handle_of` exposes it.
-    let (sender, mut received) = mpsc::unbounded_channel();
-    let behaviour: Behaviour<usize> = Arc::new(move |_, n| sender.send(n).unwrap());
-    let actor =
-        nodes[0].system.actor_of(Props::create(move || Closure(Arc::clone(&behaviour))), "own");
-    let own = nodes[0].actors.handle_of(&actor.unwrap()).unwrap();
+    let (actor, mut received) = nodes[0].inbox::<usize>("own");
+    let own = nodes[0].actors.handle_of(&actor).unwrap();
     assert_eq!(own, nodes[1].handle(0, "own"));
     for host in 0..3 {
         nodes[0].handle(host, "greeter").tell((host, own.clone()));

@@ -5,7 +5,6 @@ use std::time::Duration;
 use atomr_core::prelude::{Actor, ActorSystem, Context, Props, async_trait};
 use cluster_quic::atomr::{RemoteActors, ReplyTo};
 use cluster_quic::errors::AssociationError;
-use cluster_quic::observability::LostReason;
 use cluster_quic::simulation::Link;
 use cluster_quic::{CallError, ClusterTransport, Config, InProcessNetwork};
 use serde::{Deserialize, Serialize};
@@ -72,7 +71,7 @@ async fn no_ask_or_reply_waits_for_a_timer() {
         node.on_tell_sink(&actors).unwrap();
         (node, actors)
     });
-    asked.expose_actor(system.actor_of(Props::create(|| Replier), "replier").unwrap());
+    asked.spawn(Props::create(|| Replier), "replier").unwrap();
     let replier = asking.handle_at(&format!("{}/user/replier", b.address())).unwrap();
     replier.ask(|it: Question| it, LONG).await.unwrap();
     let begun = Instant::now();
@@ -176,10 +175,7 @@ async fn ask_fails_with_its_cause_at_the_deadline() {
         questions.recv().await.unwrap().send("late".into());
     }
     sleep(secs(1)).await;
-    assert_eq!(
-        *letters.lock().unwrap(),
-        vec![(LostReason::HandlerFailed, CallError::NoHandler); 2]
-    );
+    assert_eq!((letters.lock().unwrap().len(), a.actors.late_replies()), (0, 2));
 
     simulation.partition(&address(0), &address(1));
     let error = ask().await.unwrap_err();
@@ -244,5 +240,21 @@ async fn restarted_client_gets_no_reply_to_its_predecessor() {
     to_sender.tell(7);
     assert_eq!(told.recv().await, Some(7));
     sleep(secs(1)).await;
-    assert_eq!(letters.lock().unwrap().len(), 2);
+    assert_eq!((letters.lock().unwrap().len(), second.actors.late_replies()), (0, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn reply_after_the_timeout_is_late_and_not_lost() {
+    let (_simulation, nodes) = nodes::<2>(Link::new()).await;
+    for (host, node) in nodes.iter().enumerate() {
+        let letters = node.dead_letters();
+        let (_, mut questions) = node.inbox::<Question>("slow");
+        let ask = nodes[0].handle(host, "slow").ask(|reply: Question| reply, secs(1));
+        assert_eq!(ask.await, Err(CallError::DeadlinePassed));
+        questions.recv().await.unwrap().send("late".into());
+        sleep(secs(1)).await;
+        assert_eq!(nodes[0].actors.late_replies(), host as u64 + 1);
+        assert_eq!(*letters.lock().unwrap(), []);
+    }
+    assert_eq!(nodes[1].flush(0).await, Ok(()));
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use atomr_core::prelude::{ActorRef, ActorSystem, Context};
+use atomr_core::prelude::{ActorRef, ActorSystem};
 use cluster_quic::atomr::{ActorHandle, Cluster, RemoteActors, ReplyTo};
 use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::{CallError, Config, RemoteTell};
@@ -177,43 +177,35 @@ async fn watcher_hears_at_once_beside_many_exposed_actors() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn living_child_is_reached_although_its_predecessor_exposes_itself_later() {
-    for was_exposed in [true, false] {
-        let (_simulation, [a, b]) = nodes(Link::new()).await;
-        let (spawned, mut children) = mpsc::unbounded_channel();
-        let mut start = async |generation: u8| -> (ActorRef<()>, ActorRef<Option<Question>>) {
-            let (actors, spawned) = (b.actors.clone(), spawned.clone());
-            let child = slow(move |ctx: &mut Context<_>, question: Option<Question>| {
-                let (actors, own) = (actors.clone(), ctx.self_ref().clone());
-                async move {
-                    let Some(question) = question else {
-                        sleep(secs(2)).await;
-                        actors.handle_of(&own).unwrap();
-                        return sleep(secs(2)).await;
-                    };
-                    question.send(generation);
-                }
-            });
-            let parent = slow(move |ctx, ()| {
-                spawned.send(ctx.spawn(child.clone(), "child").unwrap()).unwrap();
-                async {}
-            });
-            let parent = b.system.actor_of(parent, "parent").unwrap();
-            parent.tell(());
-            (parent, children.recv().await.unwrap())
-        };
-        let (parent, child) = start(1).await;
-        if was_exposed {
-            b.actors.expose_actor(child.clone());
-        }
-        child.tell(None);
-        sleep(100 * MS).await;
-        parent.stop();
-        sleep(100 * MS).await;
-        b.actors.expose_actor(start(2).await.1);
-        let handle = a.handle(1, "parent/child");
-        sleep(if was_exposed { secs(3) } else { secs(5) }).await;
-        assert_eq!(handle.ask(Some, secs(1)).await, Ok(2_u8));
+async fn living_child_is_reached_while_its_predecessor_stops_and_afterwards() {
+    let (_simulation, [a, b]) = nodes(Link::new()).await;
+    let (spawned, mut children) = mpsc::unbounded_channel();
+    let mut start = async |generation: u8| -> (ActorRef<()>, ActorRef<Option<Question>>) {
+        let (actors, spawned) = (b.actors.clone(), spawned.clone());
+        let child = slow(move |_, question: Option<Question>| async move {
+            match question {
+                Some(question) => question.send(generation),
+                None => sleep(secs(4)).await,
+            }
+        });
+        let parent = slow(move |ctx, ()| {
+            spawned.send(actors.spawn_child(ctx, child.clone(), "child").unwrap()).unwrap();
+            async {}
+        });
+        let parent = b.system.actor_of(parent, "parent").unwrap();
+        parent.tell(());
+        (parent, children.recv().await.unwrap())
+    };
+    let (parent, child) = start(1).await;
+    child.tell(None);
+    sleep(100 * MS).await;
+    parent.stop();
+    sleep(100 * MS).await;
+    start(2).await;
+    for is_predecessor_gone in [false, true] {
+        sleep(secs(3)).await;
+        assert_eq!(child.is_terminated(), is_predecessor_gone);
+        assert_eq!(a.handle(1, "parent/child").ask(Some, secs(1)).await, Ok(2_u8));
     }
 }
 

@@ -75,9 +75,7 @@ impl Node {
         name: &str,
         props: Props<A>,
     ) -> ActorRef<A::Msg> {
-        let actor = self.system.actor_of(props, name).unwrap();
-        self.actors.expose_actor(actor.clone());
-        actor
+        self.actors.spawn(props, name).unwrap()
     }
 
     /// Starts an actor that takes `time` for each message.
@@ -105,7 +103,7 @@ impl Node {
     }
 
     /// Collects each lost number, and whether it is reported as unhandled.
-    fn lost_numbers(&self) -> Arc<Mutex<Vec<(u64, bool)>>> {
+    pub(super) fn lost_numbers(&self) -> Arc<Mutex<Vec<(u64, bool)>>> {
         let (lost, actors) = (Arc::<Mutex<Vec<_>>>::default(), self.actors.clone());
         let collected = Arc::clone(&lost);
         let hook = self.transport.on_dead_letter(move |letter| {
@@ -116,7 +114,7 @@ impl Node {
         lost
     }
 
-    async fn flush(&self, host: usize) -> Result<(), FlushError> {
+    pub(super) async fn flush(&self, host: usize) -> Result<(), FlushError> {
         timeout(secs(600), self.transport.flush(&address(host))).await.expect("a flush")
     }
 
@@ -441,10 +439,9 @@ async fn actors_that_flush_to_each_other_finish() {
         };
         node.expose("flusher", slow(work));
     }
-    // In its first message an actor is not known as one, so the nodes have to detect the cycle.
-    for (round, limit) in [(1, secs(10)), (2, 100 * MS)] {
+    for round in 1..=2 {
         (0..2).for_each(|host| nodes[host].handle::<u64>(1 - host, "flusher").tell(0));
-        sleep(limit).await;
+        sleep(100 * MS).await;
         assert_eq!(flushed.get(), 2 * round);
     }
 }
@@ -487,50 +484,6 @@ async fn message_without_a_sender_has_none_also_when_it_is_forwarded() {
     nodes[0].handle(0, "relay").tell(2_u8);
     sleep(secs(1)).await;
     assert_eq!(without_sender.get(), 3);
-}
-
-#[tokio::test(start_paused = true)]
-async fn message_that_was_passed_on_with_its_sender_is_never_reported_as_unhandled() {
-    let (_simulation, [a, b]) = nodes(Link::new()).await;
-    let ((worker, gate), lost) = (b.gated::<u64>("worker"), a.lost_numbers());
-    let router = b.spawn("router", move |ctx, n| worker.tell_from(n, ctx.sender().clone()));
-    (0..10).for_each(|n| a.handle::<u64>(1, "router").tell(n));
-    gate.add_permits(5);
-    sleep(secs(1)).await;
-    router.stop();
-    sleep(secs(1)).await;
-    gate.add_permits(5);
-    sleep(secs(1)).await;
-    assert_eq!(*lost.lock().unwrap(), Vec::from_iter((5..10).map(|n| (n, false))));
-}
-
-#[tokio::test(start_paused = true)]
-async fn router_that_stops_during_its_workers_backlog_reports_nothing_as_unhandled() {
-    let (_simulation, [a, b]) = nodes(Link::new()).await;
-    let (worker, lost) = (b.expose("worker", slow(|_, _: u64| sleep(2 * MS))), a.lost_numbers());
-    let router = b.spawn("router", move |ctx, n| worker.tell_from(n, ctx.sender().clone()));
-    (0..100).for_each(|n| a.handle::<u64>(1, "router").tell(n));
-    sleep(31 * MS).await;
-    router.stop();
-    sleep(secs(1)).await;
-    let lost = lost.lock().unwrap();
-    assert!(!lost.is_empty() && lost.iter().all(|(_, is_unhandled)| !is_unhandled), "{lost:?}");
-}
-
-#[tokio::test(start_paused = true)]
-async fn message_whose_sender_was_kept_is_not_reported_as_unhandled() {
-    let (_simulation, [a, b]) = nodes(Link::new()).await;
-    let (kept, lost) = (Mutex::new(Vec::new()), a.lost_numbers());
-    let props = slow(move |ctx, _: u64| {
-        kept.lock().unwrap().push(ctx.sender().clone());
-        ready(())
-    });
-    let keeper = b.expose("keeper", props);
-    (0..5).for_each(|n| a.handle::<u64>(1, "keeper").tell(n));
-    sleep(secs(1)).await;
-    keeper.stop();
-    sleep(secs(1)).await;
-    assert_eq!(*lost.lock().unwrap(), Vec::from_iter((0..5).map(|n| (n, false))));
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,8 +5,8 @@
 //! ```
 //!
 //! * `world` starts nodes, and checks what must hold at every moment. `log` has what each node has published.
-//! * `cluster`, `founding`, `supervised`, `admission` and `daemons` have single scenarios of membership, and
-//!   `actors`, `asks`, `lifecycle`, `mailboxes` and `watches` those of actors.
+//! * `cluster`, `founding`, `supervised`, `admission`, `formats` and `daemons` have single scenarios of membership, and
+//!   `actors`, `asks`, `fates`, `lifecycle`, `mailboxes` and `watches` those of actors.
 //! * `entities` and `moves` have those of entities, whose `accounts` keep a ledger.
 //! * `schedules` draws random scenarios, in which actors run a `workload` beside the accounts.
 
@@ -17,6 +17,8 @@ mod asks;
 mod cluster;
 mod daemons;
 mod entities;
+mod fates;
+mod formats;
 mod founding;
 mod lifecycle;
 mod log;

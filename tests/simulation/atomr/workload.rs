@@ -1,4 +1,4 @@
-//! Actors that tell, ask, watch and stop while a schedule runs. Each message must be handled once or reported lost.
+//! Actors that tell, ask, watch, keep senders, panic and stop while a schedule runs. Each message must be handled once or reported lost.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -15,6 +15,10 @@ use super::secs;
 use super::world::{World, address};
 
 const ASK_TIMEOUT: Duration = secs(30);
+
+/// A worker keeps the sender of one in so many messages, and panics on one in so many.
+const KEEP_EVERY: usize = 3;
+const PANIC_EVERY: usize = 10;
 
 /// The first runs until the end, and the second stops and starts again and again.
 const NAMES: [&str; 2] = ["steady", "flaky"];
@@ -33,6 +37,7 @@ struct Fate {
     sender: usize,
     /// The processes whose actors have finished it, and when.
     handled_by: Vec<(usize, Instant)>,
+    has_panicked: bool,
     dead_letters: u32,
     /// Whether a dead letter or an ask's error has said that it was not handled.
     is_unhandled: bool,
@@ -78,19 +83,38 @@ struct Message {
     work: Duration,
 }
 
-struct Worker(usize);
+struct Worker {
+    process: usize,
+    senders: Vec<atomr_core::actor::Sender>,
+}
+
+impl Worker {
+    fn props(process: usize) -> Props<Self> {
+        Props::create(move || Self { process, senders: Vec::new() })
+    }
+}
 
 #[async_trait]
 impl Actor for Worker {
     type Msg = Message;
 
-    async fn handle(&mut self, _: &mut Context<Self>, message: Message) {
+    async fn handle(&mut self, ctx: &mut Context<Self>, message: Message) {
+        let Id(number) = message.id;
+        if number % KEEP_EVERY == 0 {
+            self.senders.push(ctx.sender().clone());
+        }
         sleep(message.work).await;
-        ledger(|ledger| ledger.messages[message.id.0].handled_by.push((self.0, Instant::now())));
+        ledger(|ledger| {
+            ledger.messages[message.id.0].handled_by.push((self.process, Instant::now()))
+        });
+        if number % PANIC_EVERY == 0 {
+            ledger(|ledger| ledger.messages[number].has_panicked = true);
+            super::fates::fail();
+        }
         match (message.ask, message.forward_to) {
             (ask, Some(next)) => {
                 next.tell(Message {
-                    id: Id::new(self.0),
+                    id: Id::new(self.process),
                     ask,
                     forward_to: None,
                     work: Duration::ZERO,
@@ -114,8 +138,7 @@ pub(super) fn start(world: &mut World, process: usize, hosts: usize) {
     let random = Random::new(world.random.next());
     let own = &mut world.processes[process];
     let actors = own.cluster().actors().clone();
-    let steady = own.system.actor_of(Props::create(move || Worker(process)), NAMES[0]).unwrap();
-    actors.expose_actor(steady.clone());
+    let steady = actors.spawn(Worker::props(process), NAMES[0]).unwrap();
     ledger(|ledger| ledger.steady.push(steady));
     let hook = own.node.on_dead_letter(|letter| {
         super::accounts::on_dead_letter(&letter);
@@ -125,7 +148,7 @@ pub(super) fn start(world: &mut World, process: usize, hosts: usize) {
             struct OnlyId {
                 id: usize,
             }
-            let OnlyId { id } = decode_typed(&letter.tell.payload[1..]).unwrap();
+            let OnlyId { id } = decode_typed(super::accounts::typed_message(&letter)).unwrap();
             ledger(|ledger| {
                 ledger.messages[id].dead_letters += 1;
                 ledger.messages[id].is_unhandled |= letter.is_unhandled();
@@ -152,13 +175,7 @@ impl Sender {
             match self.random.below(12) {
                 0 => match flaky.take() {
                     Some(actor) => actor.stop(),
-                    None => {
-                        flaky = self
-                            .system
-                            .actor_of(Props::create(move || Worker(process)), NAMES[1])
-                            .ok();
-                        flaky.iter().for_each(|actor| self.actors.expose_actor(actor.clone()));
-                    }
+                    None => flaky = self.actors.spawn(Worker::props(process), NAMES[1]).ok(),
                 },
                 1 => self.watch(),
                 2..6 => self.ask(),
@@ -238,6 +255,7 @@ pub(super) async fn check(world: &mut World, spared: usize) {
         assert!(!fate.is_unhandled || fate.handled_by.is_empty(), "{fate:?}");
         // The actors of a process that has ended go on here, but would not in reality.
         let is_handled = fate.handled_by.iter().any(|(by, at)| world[*by].is_alive_at(*at));
+        let is_handled = is_handled && !fate.has_panicked;
         assert!(is_handled || fate.dead_letters > 0 || !is_running(fate.sender), "{fate:?}");
     }
     for watch in watches {

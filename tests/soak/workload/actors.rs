@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use atomr_core::prelude::{Actor, ActorSystem, Props, async_trait};
+use atomr_core::prelude::{Actor, Props, async_trait};
 use cluster_quic::CallError;
 use cluster_quic::atomr::{RemoteActors, ReplyTo};
 use cluster_quic::errors::AssociationError;
@@ -35,10 +35,10 @@ impl Actor for Responder {
     }
 }
 
-pub(crate) fn serve(system: &ActorSystem, actors: &RemoteActors, cx: &Arc<Context>) {
+pub(crate) fn serve(actors: &RemoteActors, cx: &Arc<Context>) {
     let cx = Arc::clone(cx);
     let props = Props::create(move || Responder(Arc::clone(&cx)));
-    actors.expose_actor(system.actor_of(props, "responder").unwrap());
+    actors.spawn(props, "responder").unwrap();
 }
 
 /// Whether `letter` is an ask or its reply. That loss is judged as the failure of the ask.

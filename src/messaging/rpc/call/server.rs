@@ -47,8 +47,8 @@ use crate::wire::context::MAX_CONTEXT;
 use crate::wire::frame::CHUNK;
 use crate::wire::message::Message;
 
-/// A call of [`LIST`] has no payload to speak of, but may have a context.
-const MAX_LIST_REQUEST: usize = SMALL_MESSAGE + MAX_CONTEXT;
+/// A call of one of the library's own methods has no payload to speak of, but may have a context.
+const MAX_OWN_REQUEST_BYTES: usize = SMALL_MESSAGE + MAX_CONTEXT;
 
 /// The connection and the handlers with which calls are served.
 pub(crate) trait Callee: Clone + Send + Sync + 'static {
@@ -93,14 +93,14 @@ struct Admitted {
 }
 
 impl<R: ReceiveHalf> Source<R> {
-    /// Whether it is a call of [`LIST`]. Reads the request if that is short enough to be one.
-    async fn asks_for_list(&mut self, node: &NodeState) -> Option<bool> {
-        if let Self::Stream(arriving, len @ ..=MAX_LIST_REQUEST) = self {
+    /// Whether it calls one of the library's own methods whose name `is_wanted`. Reads the request if that is short enough.
+    async fn calls(&mut self, is_wanted: impl Fn(&str) -> bool, node: &NodeState) -> Option<bool> {
+        if let Self::Stream(arriving, len @ ..=MAX_OWN_REQUEST_BYTES) = self {
             let message = receive_message(arriving, &[], *len, &node.buffers);
             *self = Self::Read(message.await.ok()?);
         }
         let Self::Read(message) = self else { return Some(false) };
-        Some(read_request(message).is_some_and(|request| request.name == LIST))
+        Some(read_request(message).is_some_and(|request| is_wanted(request.name)))
     }
 
     /// Gets rid of a refused request. Only the caller of a large one reads a response before it has sent everything.
@@ -159,8 +159,13 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
         let Self { callee, tier } = *self;
         let (negotiated, pipeline) = (callee.negotiated(), callee.pipeline());
         let peer = &negotiated.peer;
-        let is_open = pipeline.started(&peer.node).await.is_ok() && peer.node.is_running();
-        let may_serve = callee.has_handlers() || Box::pin(source.asks_for_list(&peer.node)).await?;
+        let starts_early = |name: &str| callee.handler(name).is_some_and(|it| !it.awaits_start);
+        let has_started = pipeline.serving.initialized()
+            || Box::pin(source.calls(starts_early, &peer.node)).await?
+            || pipeline.started(&peer.node).await.is_ok();
+        let is_open = has_started && peer.node.is_running();
+        let may_serve = callee.has_handlers()
+            || Box::pin(source.calls(|name| name == LIST, &peer.node)).await?;
         let rejected = match (is_open, may_serve) {
             (false, _) => Some(CallError::ShuttingDown),
             (true, false) => Some(CallError::NoHandler),

@@ -2,11 +2,14 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
+
 use super::super::{Loss, Ticket};
 use super::TellLane;
 use crate::error::CallError;
 use crate::telemetry::event::LostReason;
 use crate::wire::control::Fate;
+use crate::wire::mailbox;
 
 impl TellLane {
     pub(crate) fn defer(&self, runs: Vec<Range<u64>>) {
@@ -48,9 +51,8 @@ impl TellLane {
         self.queue.lock().deferred.take_tickets()
     }
 
-    /// Lets `void` overwrite the frame with this `number`, unless it was sent. Returns whether it did.
-    #[cfg(feature = "atomr")]
-    pub(crate) fn void(&self, number: u64, void: fn(&mut [u8])) -> bool {
+    /// Marks the frame with this `number` as withdrawn, unless it was sent. Returns whether it did.
+    pub(crate) fn withdraw(&self, number: u64) -> bool {
         let mut q = self.queue.lock();
         if number < q.sent {
             return false;
@@ -60,15 +62,12 @@ impl TellLane {
         let Ok(index) = q.chunks.binary_search_by_key(&number, |chunk| chunk.first) else {
             return false;
         };
-        let mut voided = q.chunks[index].bytes.to_vec();
-        void(&mut voided);
-        q.chunks[index].bytes = voided.into();
+        q.chunks[index].bytes = withdrawn(&q.chunks[index].bytes);
         true
     }
 
-    /// Passes each frame that was never sent to `take`. If that returns `true`, `void` overwrites the frame, and it cannot be lost.
-    #[cfg(feature = "atomr")]
-    pub(crate) fn recall(&self, take: &mut impl FnMut(&[u8]) -> bool, void: fn(&mut [u8])) {
+    /// Passes each frame that was never sent to `take`. If that returns `true`, the frame is marked as withdrawn, and cannot be lost.
+    pub(crate) fn recall(&self, take: &mut impl FnMut(&[u8]) -> bool) {
         let q = &mut *self.queue.lock();
         q.split_at(q.sent);
         let unsent = q.chunks.split_off(q.chunks.partition_point(|chunk| chunk.first < q.sent));
@@ -76,12 +75,17 @@ impl TellLane {
             while rest.frames > 0 {
                 let mut frame = rest.split_to(rest.first + 1);
                 if take(&frame.bytes) {
-                    let mut voided = frame.bytes.to_vec();
-                    void(&mut voided);
-                    (frame.bytes, frame.is_recalled) = (voided.into(), true);
+                    frame.bytes = withdrawn(&frame.bytes);
+                    frame.is_recalled = true;
                 }
                 q.chunks.push_back(frame);
             }
         }
     }
+}
+
+fn withdrawn(frame: &[u8]) -> Bytes {
+    let mut frame = frame.to_vec();
+    mailbox::withdraw(&mut frame);
+    frame.into()
 }

@@ -59,7 +59,6 @@ impl TellLane {
     }
 
     /// Queues a tell even if all budgets are used up, for a caller that can neither wait nor take it back.
-    #[cfg(feature = "atomr")]
     pub(crate) fn push_over_budget(
         &self,
         tell: &impl Claim,
@@ -78,7 +77,6 @@ impl TellLane {
     }
 
     /// Fails if the lane refuses all tells.
-    #[cfg(feature = "atomr")]
     pub(crate) fn check_open(&self) -> Result<(), Refused> {
         self.check_limits(&mut self.queue.lock(), 0, Limits::Ignored).map(drop)
     }

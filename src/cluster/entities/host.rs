@@ -1,0 +1,348 @@
+//! [`Host`]: the entities that this node owns. It takes their messages, and decides when each may start and must stop.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use tokio::sync::Notify;
+
+use super::Region;
+use super::claims::{Claims, Handover, Running};
+use super::delivery::{Delivery, Envelope, send_back};
+use super::life::{self, Kind};
+use super::naming::{self, EntityError};
+use super::placement::{Key, KindId, Placement, ProcessId};
+use super::slot::{Order, Slot};
+use crate::cluster::actors::checks::undecodable;
+use crate::messaging::mailbox::{Backlog, bytes_in_mailbox};
+use crate::messaging::sink::{Arrival, Obstacle, Undelivered};
+use crate::util::sync::RwLock;
+use crate::util::tasks::BoxFuture;
+
+/// A fencing number has the epoch above so many bits, which count the owner's instances in that epoch.
+const INSTANCE_BITS: u32 = 32;
+
+type HasLease = Box<dyn Fn() -> bool + Send + Sync>;
+
+#[derive(Default)]
+pub(super) struct Host {
+    /// This process, and whether it may start a handler now.
+    member: OnceLock<(ProcessId, HasLease)>,
+    state: RwLock<HostState>,
+    arrivals: AtomicU64,
+    /// Notified after a change of the placement, the claims or the lease, and when the last entity of a closed host is gone.
+    pub(super) changed: Notify,
+}
+
+#[derive(Default)]
+struct HostState {
+    kinds: BTreeMap<KindId, Arc<Kind>>,
+    slots: foldhash::HashMap<Arc<str>, Arc<Slot>>,
+    placement: Arc<Placement>,
+    claims: Claims,
+    /// The entities that still run here, by the member that owns them now. Each has its digest and its path.
+    departing: BTreeMap<ProcessId, BTreeSet<(u32, Arc<str>)>>,
+    /// Whether it takes no further messages, because this member is leaving or has ended.
+    is_closed: bool,
+    started_in_epoch: u32,
+    live: u64,
+    moved: u64,
+}
+
+impl Host {
+    pub(super) fn start(&self, own: ProcessId, has_lease: HasLease) {
+        let _ = self.member.set((own, has_lease));
+    }
+
+    pub(super) fn has_lease(&self) -> bool {
+        self.member.get().is_some_and(|(_, has_lease)| has_lease())
+    }
+
+    pub(super) fn declare(&self, name: &str, kind: Kind) -> Result<(), EntityError> {
+        let mut state = self.state.write();
+        let id = KindId::of(name);
+        if state.kinds.contains_key(&id) {
+            return Err(EntityError::AlreadyDeclared(name.into()));
+        }
+        if !state.is_closed {
+            state.kinds.insert(id, Arc::new(kind));
+        }
+        Ok(())
+    }
+
+    pub(super) fn kinds(&self) -> BTreeSet<KindId> {
+        self.state.read().kinds.keys().copied().collect()
+    }
+
+    pub(super) fn placement(&self) -> Arc<Placement> {
+        Arc::clone(&self.state.read().placement)
+    }
+
+    /// How many entities are running, and how many have moved away.
+    pub(super) fn counts(&self) -> (u64, u64) {
+        let state = self.state.read();
+        (state.live, state.moved)
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.state.read().is_closed
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.state.read().slots.is_empty()
+    }
+
+    /// Waits until `condition` holds, which may depend on all that [`changed`](Self::changed) reports. Cancel-safe.
+    pub(super) async fn until(&self, condition: impl Fn() -> bool) {
+        loop {
+            let changed = self.changed.notified();
+            if condition() {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    pub(super) fn receive(
+        &self,
+        region: &Region,
+        arrival: Arrival<'_>,
+        envelope: &Envelope<'_>,
+    ) -> Result<(), Undelivered> {
+        let path = envelope.tell.target_path;
+        let epoch = envelope.owner.epoch;
+        let state = self.state.read();
+        let is_own = self.member.get().is_some_and(|(own, _)| own.0 == envelope.owner.process);
+        let is_for_us = is_own && !state.is_closed;
+        if is_for_us && epoch > state.placement.epoch {
+            return Err(Undelivered(Obstacle::NotYet(epoch_reached(region, epoch))));
+        }
+        // The sender takes back all its messages of an earlier epoch, so it keeps their order whatever this node owns now.
+        if !is_for_us || epoch < state.placement.epoch {
+            // What was meant for an earlier process is newer than all that the earlier one has returned.
+            let number = if is_own { self.next_arrival() } else { u64::MAX };
+            send_back(region, path, [Delivery::new(arrival, number, envelope, "")], None);
+            return Ok(());
+        }
+        if let Some(slot) = state.slots.get(path) {
+            return self.enqueue(slot, &state.kinds[&slot.key.kind], arrival, envelope);
+        }
+        drop(state);
+
+        let valid = naming::split(path).filter(|(name, key)| naming::path(name, key).is_ok());
+        let (name, _) = valid.ok_or_else(|| undecodable("no entity can have this path".into()))?;
+        let key = Key::new(name, path);
+        let mut state = self.state.write();
+        if state.is_closed || epoch != state.placement.epoch {
+            // That has changed while the lock was free.
+            drop(state);
+            return self.receive(region, arrival, envelope);
+        }
+        let kind = state.kinds.get(&key.kind).filter(|_| state.placement.owns(key)).cloned();
+        let kind = kind.ok_or_else(|| undecodable("this member does not own the entity".into()))?;
+        self.enqueue(&state.slot(region, &kind, path, key), &kind, arrival, envelope)
+    }
+
+    /// Call this under the lock, so that the placement stays the same.
+    fn enqueue(
+        &self,
+        slot: &Arc<Slot>,
+        kind: &Kind,
+        arrival: Arrival<'_>,
+        envelope: &Envelope<'_>,
+    ) -> Result<(), Undelivered> {
+        arrival.check_memory(bytes_in_mailbox(&envelope.tell), slot)?;
+        slot.push(Delivery::new(arrival, self.next_arrival(), envelope, kind.manifest));
+        Ok(())
+    }
+
+    fn next_arrival(&self) -> u64 {
+        self.arrivals.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Waits until an instance may start in `slot`, and returns its fencing number. Removes the slot instead if it has no message,
+    /// unless it `is_wanted` without one.
+    pub(super) async fn admit(&self, slot: &Slot, is_wanted: bool) -> Option<u64> {
+        loop {
+            let changed = self.changed.notified();
+            {
+                let state = &mut *self.state.write();
+                let is_wanted = is_wanted && !state.is_closed && state.placement.owns(slot.key);
+                if slot.bytes() == 0 && !is_wanted {
+                    state.remove(slot);
+                    if state.is_closed && state.slots.is_empty() {
+                        self.changed.notify_waiters();
+                    }
+                    return None;
+                }
+                if state.claims.may_start(&state.placement, slot.key) && self.has_lease() {
+                    state.live += 1;
+                    state.started_in_epoch = state.started_in_epoch.saturating_add(1);
+                    let fence =
+                        state.placement.epoch << INSTANCE_BITS | u64::from(state.started_in_epoch);
+                    slot.begin(fence, if state.is_closed { Order::Finish } else { Order::Serve });
+                    return Some(fence);
+                }
+            }
+            changed.await;
+        }
+    }
+
+    /// The instance in `slot` is gone. Returns its last order.
+    pub(super) fn on_stopped(&self, region: &Region, slot: &Slot) -> Option<Order> {
+        let mut state = self.state.write();
+        state.live -= 1;
+        if state.end_departure(slot) {
+            tracing::debug!(entity = ?slot.path, "an entity has stopped here, and moves to its new owner");
+            state.moved += 1;
+            region.news.notify_one();
+        }
+        slot.end()
+    }
+
+    pub(super) fn on_placement(&self, region: &Region, placement: &Arc<Placement>) {
+        let state = &mut *self.state.write();
+        let before = std::mem::replace(&mut state.placement, Arc::clone(placement));
+        state.claims.on_placement(&before, placement);
+        if placement.epoch != before.epoch {
+            state.started_in_epoch = 0;
+        }
+        // Other members may have run this one's entities meanwhile.
+        let has_had_break = placement.host_since != before.host_since;
+        if has_had_break || placement.epoch != before.epoch {
+            state.release(region, has_had_break);
+            state.start_singletons(region);
+            tracing::debug!(
+                epoch = placement.epoch,
+                hosts = placement.hosts.len(),
+                moving = state.departing.values().map(BTreeSet::len).sum::<usize>(),
+                has_had_break,
+                "the owners of entities have changed"
+            );
+        }
+        self.changed.notify_waiters();
+    }
+
+    /// Lets the entities finish their mailboxes and stop.
+    pub(super) fn close(&self) {
+        let mut state = self.state.write();
+        state.is_closed = true;
+        for slot in sorted(state.slots.values()) {
+            slot.give_order(Order::Finish);
+        }
+        self.changed.notify_waiters();
+    }
+
+    pub(super) fn end(&self, region: &Region) {
+        let mut state = self.state.write();
+        state.is_closed = true;
+        state.placement = Arc::default();
+        state.release(region, true);
+        // They may hold references, which hold this.
+        let kinds = std::mem::take(&mut state.kinds);
+        drop(state);
+        drop(kinds);
+        self.changed.notify_waiters();
+    }
+
+    /// The other hosts that are known to run no entity of another member in `epoch`.
+    pub(super) fn cleared(&self, epoch: u64) -> BTreeSet<ProcessId> {
+        let state = self.state.read();
+        if epoch == state.placement.epoch { state.claims.cleared.clone() } else { BTreeSet::new() }
+    }
+
+    /// The present placement, and each other member's entities that still run here.
+    pub(super) fn running_for_others(&self) -> (Arc<Placement>, BTreeMap<ProcessId, Running>) {
+        let state = self.state.read();
+        let mut running = BTreeMap::new();
+        for (owner, entities) in &state.departing {
+            running.insert(*owner, Running::of(entities.iter().map(|(digest, _)| *digest)));
+        }
+        (Arc::clone(&state.placement), running)
+    }
+
+    pub(super) fn on_handover(&self, from: ProcessId, handover: Handover) {
+        let state = &mut *self.state.write();
+        state.claims.on_handover(&state.placement, from, handover);
+        self.changed.notify_waiters();
+    }
+
+    pub(super) fn awaits(&self, member: ProcessId) -> bool {
+        let state = self.state.read();
+        state.claims.awaits(&state.placement, member)
+    }
+}
+
+impl HostState {
+    /// The slot for `path`, which gets a task if it is new.
+    fn slot(&mut self, region: &Region, kind: &Arc<Kind>, path: &str, key: Key) -> Arc<Slot> {
+        let new = |path: &Arc<str>| {
+            let slot = Arc::new(Slot::new(Arc::clone(path), key));
+            region.node.application.spawn(life::run(
+                region.arc(),
+                Arc::clone(kind),
+                Arc::clone(&slot),
+            ));
+            slot
+        };
+        Arc::clone(self.slots.entry(path.into()).or_insert_with_key(new))
+    }
+
+    fn remove(&mut self, slot: &Slot) {
+        self.slots.remove(&slot.path);
+        if self.slots.len() < self.slots.capacity() / 8 {
+            self.slots.shrink_to(2 * self.slots.len());
+        }
+    }
+
+    /// Stops the entities that this member no longer owns, or aborts `all`. Their messages return to their senders.
+    fn release(&mut self, region: &Region, all: bool) {
+        self.departing = Default::default();
+        for slot in sorted(self.slots.values().filter(|slot| all || !self.placement.owns(slot.key)))
+        {
+            let is_running = slot.give_order(if all { Order::Abort } else { Order::Move });
+            send_back(region, &slot.path, slot.take_all(), None);
+            if is_running && let Some(owner) = self.placement.owner(slot.key) {
+                let entity = (slot.key.digest(), Arc::clone(&slot.path));
+                self.departing.entry(owner.process).or_default().insert(entity);
+            }
+        }
+    }
+
+    /// Returns whether the instance in `slot`, which has stopped, was one of the `departing`.
+    fn end_departure(&mut self, slot: &Slot) -> bool {
+        let Some(owner) = self.placement.owner(slot.key) else { return false };
+        let Some(entities) = self.departing.get_mut(&owner.process) else { return false };
+        let was_departing = entities.remove(&(slot.key.digest(), Arc::clone(&slot.path)));
+        if entities.is_empty() {
+            self.departing.remove(&owner.process);
+        }
+        was_departing
+    }
+
+    fn start_singletons(&mut self, region: &Region) {
+        for kind in Vec::from_iter(self.kinds.values().cloned()) {
+            let Some(path) = &kind.singleton else { continue };
+            let key = Key::new(naming::split(path).map_or("", |(name, _)| name), path);
+            if self.placement.owns(key) {
+                self.slot(region, &kind, path, key);
+            }
+        }
+    }
+}
+
+/// So that a simulation repeats.
+fn sorted<'a>(slots: impl Iterator<Item = &'a Arc<Slot>>) -> Vec<&'a Arc<Slot>> {
+    let mut slots = Vec::from_iter(slots);
+    slots.sort_by_key(|slot| slot.key.digest());
+    slots
+}
+
+/// The sender has a view that is on its way to this node.
+fn epoch_reached(region: &Region, epoch: u64) -> BoxFuture<'static, ()> {
+    let region = region.arc();
+    Box::pin(async move {
+        let host = &region.host;
+        host.until(|| host.is_closed() || host.placement().epoch >= epoch).await;
+    })
+}

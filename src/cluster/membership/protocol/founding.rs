@@ -1,0 +1,387 @@
+//! What an outsider does: it looks for a cluster and asks to join it, or founds a cluster.
+//!
+//! A *joiner* knows of no cluster. It is *ready* once it has heard of none for some time, is a seed, and enough other seeds are
+//! joiners too. Each joiner backs the lowest ready one that it hears, and that one founds the cluster when all that it hears do.
+//! Backing only avoids collisions. Safety comes from view 0, which holds a majority of the seeds and needs all of them to go on.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::message::{Intent, Joiner, Standing};
+use super::quorum::Verdict;
+use super::view::{Record, View};
+use super::{Membership, Sender, Stage, Time};
+use crate::wire::address::Address;
+
+/// How long a joiner waits for a cluster to show itself. Its members also need this time to find a seed that has restarted.
+const DISCOVERY_TIME: Duration = Duration::from_secs(5);
+
+/// The same if DNS may hide seeds. Resolvers commonly keep an answer for up to 30 s.
+const DNS_DISCOVERY_TIME: Duration = Duration::from_secs(35);
+
+/// How long a message of a stranger counts: three of the longest heartbeat intervals.
+const MEMORY: Duration = Duration::from_secs(3);
+
+/// The name of the call with which a process asks an interceptor for the permission to take part.
+pub(crate) const JOIN_REQUEST: &str = "cluster-quic/join";
+
+/// What a node has found out about its seeds.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Census {
+    pub(crate) is_seed: bool,
+    /// The other seeds at which a node runs.
+    pub(crate) running: BTreeSet<Address>,
+    /// How many seeds certainly have no node.
+    pub(crate) vacant: usize,
+    /// How many have a name that DNS does not know.
+    pub(crate) unregistered: usize,
+    /// The remaining seeds, each with the reason why nothing is known.
+    pub(crate) unknown: BTreeMap<Address, String>,
+    /// Whether a name stands for any number of nodes, so that an answer may lack some.
+    pub(crate) may_hide_seeds: bool,
+    /// A peer that refuses this process, because it has known another one at this address.
+    pub(crate) refused_by: Option<Address>,
+}
+
+/// Why an outsider is still outside.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum Obstacle {
+    Discovery(Duration),
+    NoSeed(BTreeMap<Address, String>),
+    /// So many seeds are joiners, of so many. Nothing is known about these.
+    Seeds(usize, usize, BTreeMap<Address, String>),
+    Founder(Address),
+    Foreign(Address),
+    Refused(Address),
+    /// The interceptor of this node has refused the request to join, with this text.
+    NotAllowed(Address, String),
+    /// These voters of the cluster do not respond.
+    Voters(Vec<Address>),
+    Admission,
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        /// How many nodes a message names.
+        const NAMED: usize = 5;
+        let list = |f: &mut fmt::Formatter<'_>, seeds: &BTreeMap<Address, String>| {
+            seeds.iter().take(NAMED).try_for_each(|(seed, why)| write!(f, "; {seed}: {why}"))
+        };
+        match self {
+            Self::Discovery(time) => write!(f, "it looks for a running cluster for {time:?}"),
+            Self::NoSeed(unknown) => {
+                write!(f, "no seed reports a cluster, and this node is no seed")?;
+                list(f, unknown)
+            }
+            Self::Seeds(joiners, all, unknown) => {
+                write!(f, "only {joiners} of {all} seeds say that they are in no cluster")?;
+                list(f, unknown)
+            }
+            Self::Founder(founder) => write!(f, "it waits for {founder} to agree on a founder"),
+            Self::Foreign(node) => write!(
+                f,
+                "{node} runs atomr's daemon or an older release: stop all such nodes first"
+            ),
+            Self::Refused(node) => {
+                write!(f, "{node} knows another process at this address, so a cluster may exist")
+            }
+            Self::NotAllowed(node, why) => {
+                write!(
+                    f,
+                    "the interceptor of {node} must allow the call `{JOIN_REQUEST}`, but has refused it: {why}"
+                )
+            }
+            Self::Voters(silent) => {
+                write!(f, "too few members of the cluster respond")?;
+                silent.iter().take(NAMED).try_for_each(|voter| write!(f, "; {voter} does not"))
+            }
+            Self::Admission => write!(f, "the members have yet to admit it"),
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct Search {
+    began: Time,
+    /// The last sign of a cluster, or else the start.
+    quiet_since: Time,
+    /// The last node that has spoken another protocol.
+    foreign: Option<(Address, Time)>,
+    /// The latest refusal by an interceptor, which explains the silence that any other obstacle would name.
+    refusal: Option<(Obstacle, Time)>,
+    /// The strangers to ping, each with the time of the last reason for that.
+    contact_points: BTreeMap<Address, Time>,
+    /// The joiners that acknowledge pings, each with the time of the last such ping.
+    joiners: BTreeMap<Address, (Joiner, Time)>,
+    is_seed: bool,
+    is_ready: bool,
+    /// Whether an operator has told it to found a cluster, and no cluster has shown itself since.
+    is_ordered: bool,
+    /// Whether a winning set of its view responds.
+    pub(super) may_join: bool,
+    /// The last view in which it has asked to join.
+    pub(super) asked: Option<Arc<View>>,
+    obstacle: Obstacle,
+}
+
+impl Search {
+    pub(super) fn new(now: Time) -> Self {
+        Self {
+            began: now,
+            quiet_since: now,
+            foreign: None,
+            refusal: None,
+            contact_points: BTreeMap::new(),
+            joiners: BTreeMap::new(),
+            is_seed: false,
+            is_ready: false,
+            is_ordered: false,
+            may_join: false,
+            asked: None,
+            obstacle: Obstacle::Discovery(DISCOVERY_TIME),
+        }
+    }
+
+    pub(super) fn note_cluster(&mut self, now: Time) {
+        self.quiet_since = now;
+        self.is_ready = false;
+        self.may_join = false;
+        self.is_ordered = false;
+        self.joiners.clear();
+    }
+
+    pub(super) fn contact_points(&mut self, now: Time) -> impl Iterator<Item = Address> {
+        self.contact_points.retain(|_, since| now < *since + MEMORY);
+        self.contact_points.keys().cloned()
+    }
+
+    /// The lowest first.
+    fn joiners(&self, now: Time) -> impl Iterator<Item = &Joiner> {
+        self.joiners.values().filter(move |(_, sent)| now < *sent + MEMORY).map(|(it, _)| it)
+    }
+}
+
+impl Membership {
+    /// Why this process has not joined yet.
+    pub(crate) fn obstacle(&self, now: Time) -> &Obstacle {
+        match &self.search.refusal {
+            Some((refusal, at)) if now < *at + DISCOVERY_TIME => refusal,
+            _ if self.is_in_view() => &Obstacle::Admission,
+            _ => &self.search.obstacle,
+        }
+    }
+
+    /// The interceptor of `node` has not allowed this process to join.
+    pub(crate) fn on_not_allowed(&mut self, now: Time, node: &Address, why: String) {
+        // It goes on naming one node, so that the log has no new obstacle with each refusal.
+        if !matches!(self.obstacle(now), Obstacle::NotAllowed(named, _) if named != node) {
+            self.search.refusal = Some((Obstacle::NotAllowed(node.clone(), why), now));
+            self.has_news = true;
+        }
+    }
+
+    /// Whether this process knows no cluster, and looks for one at `address`.
+    pub(crate) fn looks_for_cluster_at(&self, address: &Address) -> bool {
+        self.view.is_none() && self.search.contact_points.contains_key(address)
+    }
+
+    /// Pings the node at `address` for a while, because it may belong to a cluster that this process does not know.
+    pub(crate) fn probe(&mut self, now: Time, address: &Address) {
+        if *address != self.own.address
+            && self.search.contact_points.insert(address.clone(), now).is_none()
+        {
+            self.ping(now, vec![address.clone()]);
+        }
+    }
+
+    /// The node at `from` runs atomr's daemon, or an older release.
+    pub(crate) fn on_foreign(&mut self, now: Time, from: &Address) {
+        self.search.foreign = Some((from.clone(), now));
+        self.search.is_ready = false;
+    }
+
+    /// An operator vouches that the seeds which do not respond are in no cluster.
+    pub(crate) fn order_founding(&mut self) {
+        self.search.is_ordered = true;
+    }
+
+    pub(super) fn as_joiner(&self, now: Time) -> Box<Joiner> {
+        let Search { is_seed, is_ready, .. } = self.search;
+        let lowest = |is_own: bool, is: fn(&Joiner) -> bool| {
+            let other = self.search.joiners(now).find(|it| is(it)).map(|it| &it.record);
+            other.into_iter().chain(is_own.then_some(&self.own)).min_by_key(|it| &it.address)
+        };
+        let backs = lowest(is_ready, |it| it.is_ready).map(|record| record.id);
+        let lowest = lowest(is_seed, |it| it.is_seed).map(|record| record.address.clone());
+        Box::new(Joiner { record: self.own.clone(), is_seed, is_ready, backs, lowest })
+    }
+
+    pub(super) fn on_ping_of_stranger(&mut self, now: Time, sender: Sender<'_>, intent: Intent) {
+        let is_member = matches!(intent, Intent::Stay | Intent::Leave | Intent::Exit);
+        let shares_cluster = self.shares_cluster(sender.position);
+        // Gossip can wait in a queue for longer than its sender lives. Only the acknowledgement of a recent ping proves anything.
+        if self.view.is_none() || (is_member && !shares_cluster) {
+            self.probe(now, sender.address);
+        }
+        match (intent, sender.position) {
+            (Intent::Join(record), Some(position))
+                if self.is_in_view() && shares_cluster && record.address == *sender.address =>
+            {
+                self.candidates.insert(record.address.clone(), (*record, now, position.number));
+            }
+            (Intent::Discover(joiner), _) => {
+                if let Some((known, _)) = self.search.joiners.get_mut(sender.address) {
+                    known.is_ready = joiner.is_ready;
+                }
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_ack_of_stranger(
+        &mut self,
+        now: Time,
+        sender: Sender<'_>,
+        sent: Time,
+        standing: Standing,
+    ) {
+        if now >= sent + DISCOVERY_TIME {
+            return;
+        }
+        match standing {
+            Standing::Joiner(joiner) if self.view.is_none() => {
+                if let Some(lowest) = &joiner.lowest {
+                    self.probe(now, lowest);
+                }
+                if joiner.record.address == *sender.address {
+                    self.search.joiners.insert(sender.address.clone(), (*joiner, sent));
+                }
+            }
+            Standing::Observer | Standing::Member(_) if self.view.is_none() => {
+                self.search.note_cluster(now);
+                if matches!(standing, Standing::Member(_)) {
+                    self.fetch(sender.address);
+                }
+            }
+            Standing::Member(report)
+                if self.is_in_view() && !self.shares_cluster(sender.position) =>
+            {
+                // This cluster counts its unreachable members too, because this process may be the one that is cut off.
+                let size = if self.lease_end.is_some() { self.members().len() } else { 0 };
+                let rank = |size, position: Option<super::Position>| {
+                    (size, Reverse(position.map(|it| it.cluster)))
+                };
+                let theirs = rank(report.reach as usize, sender.position);
+                if report.reach > 0 && theirs > rank(size, self.position()) {
+                    self.give_way(now);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// A member of the view that this outsider has is alive. A joiner votes at once, so it asks only if it reaches enough voters.
+    pub(super) fn on_ack_to_observer(&mut self, now: Time) {
+        self.search.quiet_since = now;
+        self.search.is_ordered = false;
+        if !self.search.may_join && self.reaches_voters(now) {
+            self.search.may_join = true;
+            self.has_news = true;
+            self.search.asked.clone_from(&self.view);
+            self.search.obstacle = Obstacle::Admission;
+            self.ping_all(now);
+        }
+    }
+
+    fn reaches_voters(&self, now: Time) -> bool {
+        self.voters.weigh(|id| self.contacts[&id].responds(now, self.own.lease)) == Verdict::Wins
+    }
+
+    /// An outsider's tick.
+    pub(super) fn discover(&mut self, now: Time, census: &Census) {
+        debug_assert_eq!(self.stage, Stage::Outside);
+        self.search.is_seed = census.is_seed;
+        self.search.joiners.retain(|_, (_, sent)| now < *sent + MEMORY);
+        if self.view.is_some() && now >= self.search.quiet_since + DISCOVERY_TIME {
+            self.view = None;
+            self.contacts.clear();
+        }
+        if self.view.is_some() {
+            self.search.may_join &= self.reaches_voters(now);
+            let is_silent = |id| !self.contacts[&id].responds(now, self.own.lease);
+            self.search.obstacle = match self.search.may_join {
+                true => Obstacle::Admission,
+                false => {
+                    Obstacle::Voters(self.addresses(|id| self.voters.contains(id) && is_silent(id)))
+                }
+            };
+            return;
+        }
+        let founders = self.founders(now, census);
+        self.search.is_ready = founders.is_ok();
+        match founders.and_then(|founders| self.check_backing(now).map(|()| founders)) {
+            Ok(founders) => {
+                self.install(now, View::founded_by(self.own.id, founders));
+                self.send_view(self.addresses(|_| true));
+            }
+            Err(obstacle) => self.search.obstacle = obstacle,
+        }
+    }
+
+    /// The members of view 0, if this joiner is ready.
+    fn founders(&self, now: Time, census: &Census) -> Result<Vec<Record>, Obstacle> {
+        let search = &self.search;
+        if let Some((node, _)) =
+            search.foreign.as_ref().filter(|(_, at)| now < *at + DISCOVERY_TIME)
+        {
+            return Err(Obstacle::Foreign(node.clone()));
+        }
+        if now < search.quiet_since + DISCOVERY_TIME {
+            return Err(Obstacle::Discovery(DISCOVERY_TIME));
+        }
+        if search.is_ordered {
+            return Ok(vec![self.own.clone()]);
+        }
+        if let Some(node) = &census.refused_by {
+            return Err(Obstacle::Refused(node.clone()));
+        }
+        let is_seed = |it: &&Joiner| it.is_seed || census.running.contains(&it.record.address);
+        let mut seeds = Vec::from_iter(search.joiners(now).filter(is_seed).map(|it| &it.record));
+        let mut unknown = census.unknown.clone();
+        let mute = "it runs, but does not say whether it is in a cluster";
+        unknown.extend(census.running.iter().map(|seed| (seed.clone(), mute.to_owned())));
+        unknown.retain(|seed, _| seeds.iter().all(|it| it.address != *seed));
+        if !census.is_seed {
+            return Err(Obstacle::NoSeed(unknown));
+        }
+        let all = 1 + seeds.len() + census.vacant + census.unregistered + unknown.len();
+        // A vacant seed promises nothing, so two sides of a partition could both count it. It counts only if no seed is silent.
+        if seeds.len() < all / 2 && !unknown.is_empty() {
+            return Err(Obstacle::Seeds(1 + seeds.len(), all, unknown));
+        }
+        let relies_on_dns =
+            census.may_hide_seeds || (census.unregistered > 0 && seeds.len() < all / 2);
+        if relies_on_dns && now < search.began + DNS_DISCOVERY_TIME {
+            return Err(Obstacle::Discovery(DNS_DISCOVERY_TIME));
+        }
+        seeds.truncate(all / 2);
+        seeds.push(&self.own);
+        seeds.sort_by_key(|record| &record.address);
+        Ok(seeds.into_iter().cloned().collect())
+    }
+
+    fn check_backing(&self, now: Time) -> Result<(), Obstacle> {
+        let is_lower_and_ready = |it: &Joiner| it.is_ready && it.record.address < self.own.address;
+        match self
+            .search
+            .joiners(now)
+            .find(|it| is_lower_and_ready(it) || it.backs != Some(self.own.id))
+        {
+            Some(other) => Err(Obstacle::Founder(other.record.address.clone())),
+            None => Ok(()),
+        }
+    }
+}
