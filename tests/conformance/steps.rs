@@ -133,7 +133,6 @@ impl Kind {
             (OutgoingHook, _) if !self.has_caller() && self != K::ByteStream => None,
             (DeferredStart, Nothing) if self == K::Gossip => Some((result, runs)),
             (_, HandlerRemoved) | (Handler, HookReturns) if !self.can_wait_at(step) => None,
-            (_, HandlerRemoved) if self == K::Topic && step != Handler => Some(("failed", runs)),
             // These cannot be cancelled.
             (Handler, HookReturns)
                 if matches!(self, K::Blocking | K::BlockingSink | K::Channel) =>

@@ -322,7 +322,7 @@ pub(crate) async fn a_broadcast_names_the_members_that_have_not_handled_it(net: 
         [net.nobody(), a.address().clone(), unaware.address().clone(), b.address().clone()];
     let failed = NOTE.broadcast(&a, &members, &1).await;
     assert_eq!(handled.load(SeqCst), 2);
-    let expected = matches!(&failed[..], [(one, CallError::Unreachable { .. }), (two, CallError::QuestionRefused(_))]
+    let expected = matches!(&failed[..], [(one, CallError::Unreachable { .. }), (two, CallError::NoHandler)]
         if [one, two] == [&members[0], &members[2]]);
     assert!(expected, "{failed:?}");
     let unknown = Topic::<()>::new("unknown").broadcast(&a, [b.address()], &()).await;
