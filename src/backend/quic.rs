@@ -1,7 +1,7 @@
 //! The QUIC backend. A node dials and accepts on one UDP port, and if it is set to, over TCP. Each link is a QUIC connection, and each lane
 //! is a unidirectional stream.
 //!
-//! * `settings` and `tls` configure quinn, `dial` races a peer's addresses, and `link` wraps a connection.
+//! * `settings`, `tls` and `tokens` configure quinn, `dial` races a peer's addresses, and `link` wraps a connection.
 //! * `flow` has flow control and stream priorities, and `tasks` steers quinn's driver.
 //! * `congestion` and `timestamps` feed the congestion controller.
 //! * `path` probes and migrates, `closed_port` notices a dead peer, and `large` chooses the size of packets, which `fillers` changes.
@@ -33,6 +33,7 @@ mod tasks;
 mod tcp;
 mod timestamps;
 mod tls;
+mod tokens;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -300,6 +301,7 @@ pub fn parts(
     let mut server = ServerConfig::with_crypto(tls.server);
     server
         .transport_config(Arc::new(unadmitted(config)))
+        .validation_token_config(tokens::config())
         .max_incoming(MAX_INCOMING)
         .incoming_buffer_size(INCOMING_BUFFER)
         .incoming_buffer_size_total(INCOMING_BUFFERS / 2);
