@@ -19,9 +19,6 @@ pub(crate) const MAX_FILE: usize = 16 * 1024 * 1024;
 /// Further problems of a file are not reported.
 const MAX_PROBLEMS: usize = 8;
 
-/// UTF-8 that is decoded as UTF-16 has no ASCII, not even line breaks. The shortest block gives a run of more characters than this.
-const MIN_MISREAD_CHARS: usize = 128;
-
 const BEGIN: &str = "-----BEGIN ";
 const END: &str = "-----END ";
 const DASHES: &str = "-----";
@@ -142,6 +139,11 @@ impl Blocks {
         // A comment may have any encoding. PowerShell's `>>` appends UTF-16 to any file, which puts a NUL beside each character.
         let (Ok(text) | Err(text)) = decode_file(bytes);
         let text = text.replace('\0', "");
+        // A block in the wrong encoding decodes without an error, but to other characters.
+        let without_nuls = String::from_utf8_lossy(bytes).replace('\0', "");
+        if without_nuls.matches(BEGIN).count() > text.matches(BEGIN).count() {
+            self.report("a part has another encoding than the beginning of the file: save each part as UTF-8, and join them again");
+        }
         let text = text.replace("\\n", "\n").replace("\\r", "\n").replace("\\/", "/");
         let is_comment = |line: &&str| {
             // Byte order marks are not ASCII.
@@ -157,11 +159,7 @@ impl Blocks {
                 "a whole block is on a comment line: insert a line break before it, or remove it",
             );
         }
-        let text = lines.concat();
-        if text.split(|c: char| c.is_ascii()).any(|run| run.chars().count() >= MIN_MISREAD_CHARS) {
-            self.report("a part has another encoding than the beginning of the file: save each part as UTF-8, and join them again");
-        }
-        text
+        lines.concat()
     }
 
     /// Takes the block that begins with its label in `text`, and returns what follows it.
