@@ -166,23 +166,23 @@ pub mod certs {
 /// | operation | error | note |
 /// |---|---|---|
 /// | [`Config::builder`] | [`ConfigError`] | names the setting and its range |
-/// | [`Identity`], [`DevCa`] | [`IdentityError`], [`DevCertError`] | name the file and what is wrong with it |
-/// | [`ClusterTransport::bind`], [`renew`](ClusterTransport::renew) | [`BindError`] | the socket, the identity or the address is unusable; after a failed `renew` the node keeps its certificate |
+/// | [`Identity`], [`DevCa`] | [`IdentityError`](errors::IdentityError), [`DevCertError`] | name the file and what is wrong with it |
+/// | [`ClusterTransport::bind`], [`renew`](ClusterTransport::renew) | [`BindError`](errors::BindError) | the socket, the identity or the address is unusable; after a failed `renew` the node keeps its certificate |
 /// | [`on_tell`](ClusterTransport::on_tell), [`on_gossip`](ClusterTransport::on_gossip), [`on_call`](ClusterTransport::on_call), [`on_stream`](ClusterTransport::on_stream) | [`HandlerExists`] | a handler is already set |
-/// | addresses, [`ClusterTransport::peer`] | [`AddressError`], [`PeerError`] | |
+/// | addresses, [`ClusterTransport::peer`] | [`AddressError`](errors::AddressError), [`PeerError`](errors::PeerError) | |
 /// | [`Peer::tell`], [`Peer::tell_when_ready`], [`Peer::send_gossip`] | [`SendError`] | hands back a tell that was not accepted |
 /// | [`Method::call`], [`Feed::subscribe`], [`Upload`], [`Duplex`] | [`MethodError`] | the application's own error, or the method's name and a [`CallError`] |
 /// | [`Group::all`](group::Group::all), [`quorum`](group::Group::quorum) | [`Incomplete`](group::Incomplete) | has the partial result |
 /// | [`Peer::call`] | [`CallError`] | says whether the peer may have handled the call |
 /// | [`Peer::open_stream`], reading and writing a [`ByteStream`] | [`StreamError`] | reading and writing return it in an [`io::Error`](std::io::Error) |
-/// | [`Peer::flush`] | [`FlushError`] | tells were lost since the last flush, or handlers wait for each other |
-/// | [`ClusterFrame`] | [`FrameError`] | the bytes are not a valid frame |
+/// | [`Peer::flush`] | [`FlushError`](errors::FlushError) | tells were lost since the last flush, or handlers wait for each other |
+/// | [`ClusterFrame`](raw::ClusterFrame) | [`FrameError`](errors::FrameError) | the bytes are not a valid frame |
 ///
 /// Some things go wrong after a function has returned:
 ///
-/// * An [`AssociationError`] says why a connection to a peer failed or ended. You find it in [`Event::PeerDown`],
-///   [`Event::DialFailed`], [`Event::IncomingRefused`] and [`PeerStats::last_error`]. Its [`kind`](AssociationError::kind) is a
-///   short label for the reason. If [`is_misconfiguration`](AssociationError::is_misconfiguration) is true, an operator has to
+/// * An [`AssociationError`](errors::AssociationError) says why a connection to a peer failed or ended. You find it in [`Event::PeerDown`],
+///   [`Event::DialFailed`], [`Event::IncomingRefused`] and [`PeerStats::last_error`](observability::PeerStats::last_error). Its [`kind`](errors::AssociationError::kind) is a
+///   short label for the reason. If [`is_misconfiguration`](errors::AssociationError::is_misconfiguration) is true, an operator has to
 ///   change a certificate or a setting.
 /// * [`Event::TellsLost`] counts tells that were accepted for sending and then lost.
 ///   [`on_dead_letter`](ClusterTransport::on_dead_letter) returns those tells to you, unless their handler ran and failed.
@@ -296,7 +296,7 @@ pub mod options {
 /// }
 /// ```
 ///
-/// Each message on a lane is a [`ClusterFrame`], which has the same bytes as atomr's type of that name. Its variant `Gossip` holds a message
+/// Each message on a lane is a [`ClusterFrame`](raw::ClusterFrame), which has the same bytes as atomr's type of that name. Its variant `Gossip` holds a message
 /// of a membership protocol, and `RemoteTell` holds a message to a named target. The node builds the frames.
 ///
 /// A [`RemoteTell`] has four fields. `target_path` names the receiver, and tells to one path arrive in order. `manifest` names the type of
