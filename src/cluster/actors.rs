@@ -4,6 +4,7 @@
 //! queues ignore their budgets for these messages, because `ActorRef::tell` can neither wait nor refuse.
 //!
 //! * `remote` sends, and `incoming` receives what passes the `checks`.
+//! * `selection` reads the path of an actor.
 //! * `handle` has the references in messages, and `ask` and `asker` the replies.
 //! * `watch` is the watching side of death watch, and `watchers` the watched side. `monitor` checks the nodes of both.
 //! * `exposure` has the exposed actors. Each is started with an `observer`, through which its `mailbox` learns what it has handled.
@@ -13,7 +14,6 @@
 use std::any::{Any, type_name};
 use std::collections::HashSet;
 use std::fmt;
-use std::net::Ipv6Addr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Once, OnceLock, Weak};
 
@@ -24,7 +24,6 @@ use atomr_core::actor::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::error::PeerError;
 use crate::messaging::sink::{RemoteMessageSink, TellSink};
 use crate::messaging::tell::dead_letters::DeadLetter;
 use crate::node_state::NodeState;
@@ -33,7 +32,7 @@ use crate::payload::cbor;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::util::sync::{Mutex, RwLock};
 use crate::util::text::escape;
-use crate::wire::address::{Address, AddressError};
+use crate::wire::address::Address;
 use crate::wire::frame::FrameError;
 use crate::wire::mailbox::Header;
 
@@ -48,6 +47,7 @@ mod members;
 mod monitor;
 mod observer;
 pub(super) mod remote;
+mod selection;
 mod startup;
 mod token;
 mod watch;
@@ -60,6 +60,8 @@ use exposure::Exposures;
 pub use handle::{ActorHandle, Watchable};
 use incoming::{Incoming, NoActorMessages};
 use remote::{RemoteActor, is_no_sender, typed};
+pub use selection::SelectionError;
+use selection::split;
 use startup::Startup;
 use watch::Watches;
 use watchers::Watchers;
@@ -411,51 +413,6 @@ pub fn remote_sender<M: Serialize + Send + 'static>(sender: &Sender) -> Option<A
         }
         _ => None,
     }
-}
-
-/// Why [`RemoteActors`] has found no actor.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum SelectionError {
-    /// The path does not begin with the address of a node.
-    #[error("invalid node address in the actor path: {0}")]
-    Address(AddressError),
-    /// This node cannot send to the actor's node.
-    #[error(transparent)]
-    Peer(#[from] PeerError),
-    /// The path is on this node, but no actor with this message type is exposed there.
-    #[error(
-        "this node exposes no actor for `{message}` at {}: start it with `RemoteActors::spawn` or `spawn_child`",
-        escape(.path)
-    )]
-    #[non_exhaustive]
-    NotExposed {
-        /// The path without the address.
-        path: String,
-        /// The type of the messages.
-        message: &'static str,
-    },
-}
-
-/// Splits an actor's full path into its node's address and the path there.
-fn split(path: &str) -> Result<(Address, &str), AddressError> {
-    let host = path.find("://").map_or(0, |scheme| scheme + 3);
-    let end = path[host..].find('/').map_or(path.len(), |slash| host + slash);
-    Ok((parse_address(&path[..end])?, &path[end..]))
-}
-
-/// atomr prints a numeric IPv6 host without brackets. It always adds the port, so the last colon ends the host.
-fn parse_address(text: &str) -> Result<Address, AddressError> {
-    text.parse().or_else(|error| {
-        let parts =
-            text.split_once('@').and_then(|(system, at)| Some((system, at.rsplit_once(':')?)));
-        match parts {
-            Some((system, (host, port))) if host.parse::<Ipv6Addr>().is_ok() => {
-                format!("{system}@[{host}]:{port}").parse()
-            }
-            _ => Err(error),
-        }
-    })
 }
 
 impl ActorsCore {
