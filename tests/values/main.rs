@@ -37,7 +37,17 @@ async fn first<R>(
     tokio::select! {
         Some(value) = arrived.recv() => Ok(value),
         Some(cause) = losses.recv() => Err(cause),
-        () = tokio::time::sleep(kit::LIMIT) => panic!("it is lost in silence"),
+        () = tokio::time::sleep(kit::LIMIT) => {
+            // The hook runs on a thread of its own, for which a paused clock does not wait.
+            let start = std::time::Instant::now();
+            loop {
+                if let Ok(cause) = losses.try_recv() {
+                    return Err(cause);
+                }
+                assert!(start.elapsed() < kit::LIMIT, "it is lost in silence");
+                std::thread::yield_now();
+            }
+        }
     }
 }
 
