@@ -7,10 +7,8 @@ use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{Rng, SeedableRng};
-
 use super::Config;
+use crate::util::random::SplitMix64;
 use crate::util::sync::Mutex;
 use crate::wire::address::Incarnation;
 

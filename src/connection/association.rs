@@ -30,10 +30,8 @@
 
 use std::time::{Duration, Instant};
 
-use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::SeedableRng;
-
 use crate::error::AssociationError;
+use crate::util::random::SplitMix64;
 use crate::wire::address::Incarnation;
 use crate::wire::control::Instance;
 use succession::Succession;

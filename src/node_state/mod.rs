@@ -11,8 +11,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use tokio::runtime::Handle;
 use tokio::sync::{SetOnce, broadcast, watch};
 
@@ -25,6 +23,7 @@ use crate::node_state::memory::Account;
 use crate::payload::context::NodeContext;
 use crate::telemetry::event::Event;
 use crate::telemetry::stats::ClusterStats;
+use crate::util::random::SplitMix64;
 use crate::util::sync::{Mutex, RwLock};
 use crate::wire::address::{Address, Incarnation};
 

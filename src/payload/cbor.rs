@@ -1,7 +1,7 @@
 //! The payloads of the typed layer: self-described CBOR (RFC 8949), compressed if that makes it fit into a message.
 //!
-//! cbor4ii writes the rarer items. Its own serde mapping is not used, because it turns JSON's `null` into `[]` and
-//! `Some(None)` into `None`, and does not limit memory.
+//! The serde mapping of cbor4ii does not suit, because it turns JSON's `null` into `[]` and `Some(None)` into `None`, and does not
+//! limit memory.
 
 mod de;
 mod memory;

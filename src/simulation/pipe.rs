@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{Rng, SeedableRng};
+use crate::util::random::SplitMix64;
 
 /// The part of a packet beside the UDP payload that a link's rate pays for: IPv4 and UDP headers.
 const HEADERS: u64 = 28;

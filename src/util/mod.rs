@@ -6,7 +6,7 @@
 //! * `lists` prunes lists of weak references.
 //! * `runs` is a set of sequence numbers.
 //! * `backoff` spreads retries.
-//! * `hash` is the same in every build.
+//! * `hash` is the same in every build, and so are the numbers of `random`.
 //! * `text` escapes and truncates text.
 //! * `logging` serves programs that use `log`.
 
@@ -15,6 +15,7 @@ pub(crate) mod byte_semaphore;
 pub(crate) mod hash;
 pub(crate) mod lists;
 pub(crate) mod logging;
+pub(crate) mod random;
 pub(crate) mod runs;
 pub(crate) mod standby;
 pub(crate) mod sync;

@@ -6,7 +6,7 @@
 use std::fmt;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::wire::codec::{self, Fields};
 pub use crate::wire::{FrameError, MAX_FRAME};
@@ -77,6 +77,15 @@ impl<G: serde::de::DeserializeOwned> ClusterFrame<G> {
     }
 }
 
+/// serde would take the bytes one by one.
+fn serialize_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(bytes)
+}
+
+fn deserialize_bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+    bytes::Bytes::deserialize(deserializer).map(Vec::from)
+}
+
 /// A message to an actor on another node, owned.
 ///
 /// `Debug` shows the payload's length, not its content.
@@ -88,7 +97,7 @@ pub struct RemoteTell {
     /// The name of the payload's type. The receiver chooses its decoder by it.
     pub manifest: String,
     /// The message, encoded by the application.
-    #[serde(with = "serde_bytes")]
+    #[serde(serialize_with = "serialize_bytes", deserialize_with = "deserialize_bytes")]
     pub payload: Vec<u8>,
     /// The path of the sending actor, if it expects a reply.
     pub sender_path: Option<String>,
@@ -137,7 +146,7 @@ pub struct RemoteTellRef<'a> {
     /// The name of the payload's type. The receiver chooses its decoder by it.
     pub manifest: &'a str,
     /// The message, encoded by the application.
-    #[serde(with = "serde_bytes", borrow)]
+    #[serde(serialize_with = "serialize_bytes")]
     pub payload: &'a [u8],
     /// The path of the sending actor, if it expects a reply.
     pub sender_path: Option<&'a str>,

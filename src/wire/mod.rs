@@ -12,6 +12,7 @@ pub(crate) mod address;
 pub(crate) mod batch;
 pub(crate) mod bidi;
 pub(crate) mod call;
+pub(crate) mod cbor;
 pub(crate) mod codec;
 pub(crate) mod context;
 pub(crate) mod control;

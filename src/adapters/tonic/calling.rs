@@ -1,6 +1,5 @@
 //! [`Calling`]: a call for whose response the server may [push](crate::messaging::rpc::feed::pushed) further parts.
 
-use rand_xoshiro::rand_core::Rng;
 use tokio::sync::watch;
 
 use super::rest::Rest;

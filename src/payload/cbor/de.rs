@@ -7,7 +7,6 @@ mod namesake;
 
 use std::borrow::Cow;
 
-use cbor4ii::core::{major, marker};
 use serde::de::value::MapDeserializer;
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, forward_to_deserialize_any};
@@ -16,6 +15,7 @@ use self::access::{Elements, Fields, Variant};
 use self::items::{Integer, Tag, utf8};
 use super::memory::{Memory, Slots, is_buffer};
 use super::{Error, MAX_DEPTH, NULL, Sender};
+use crate::wire::cbor::{major, marker};
 
 /// `Option`s and newtypes are no levels, but a type may recurse through them without reading a byte.
 const MAX_WRAPPERS: usize = 3 * MAX_DEPTH;

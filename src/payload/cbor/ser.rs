@@ -3,8 +3,6 @@
 use std::fmt::Display;
 
 use bytes::{Bytes, BytesMut};
-use cbor4ii::core::enc::{self, Encode, Write};
-use cbor4ii::core::{major, marker, types};
 use serde::ser::{self, Serialize, SerializeSeq};
 
 use super::packed::{MIN_PACKED, fill, is_byte};
@@ -12,8 +10,13 @@ use super::{Error, NULL, SOME, UNDEFINED};
 use crate::payload::shared_bytes::share;
 use crate::util::text::format_truncated;
 use crate::util::yielding::{LONG_WORK, before_serde};
+use crate::wire::cbor::{major, marker};
 use crate::wire::frame::CHUNK;
 use crate::wire::typed::{MAX_ENCODED, PACKED_ARRAY};
+
+/// The tags of integers beyond 64 bits.
+const UNSIGNED_BIGNUM: u64 = 2;
+const NEGATIVE_BIGNUM: u64 = 3;
 
 #[derive(Clone, Copy)]
 pub(super) struct Style {
@@ -43,25 +46,6 @@ pub(super) struct Encoder<'a> {
     pub(super) left_out: Option<(usize, Bytes)>,
 }
 
-impl Write for Encoder<'_> {
-    type Error = Error;
-
-    #[inline(always)]
-    fn push(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        if self.buf.len() + bytes.len() > self.next_check {
-            return self.push_checked(bytes);
-        }
-        self.buf.extend_from_slice(bytes);
-        Ok(())
-    }
-}
-
-impl From<enc::Error<Error>> for Error {
-    fn from(error: enc::Error<Error>) -> Self {
-        Self::new(error)
-    }
-}
-
 impl<'a> Encoder<'a> {
     #[inline]
     pub(super) fn new(buf: &'a mut BytesMut, may_share: bool, style: Style) -> Self {
@@ -77,6 +61,15 @@ impl<'a> Encoder<'a> {
             min_packed: style.min_packed,
             left_out: None,
         }
+    }
+
+    #[inline(always)]
+    fn push(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        if self.buf.len() + bytes.len() > self.next_check {
+            return self.push_checked(bytes);
+        }
+        self.buf.extend_from_slice(bytes);
+        Ok(())
     }
 
     /// The value has turned out to be large, or too large.
@@ -99,7 +92,7 @@ impl<'a> Encoder<'a> {
         Err(Error::new("it is too large"))
     }
 
-    /// Writes an item's head. cbor4ii's takes several calls, which do not inline.
+    /// Writes an item's head.
     #[inline(always)]
     fn head(&mut self, major: u8, number: u64) -> Result<(), Error> {
         match number {
@@ -117,6 +110,17 @@ impl<'a> Encoder<'a> {
             0x1_0000..=0xffff_ffff => self.push_array([first | 26, e, f, g, h]),
             _ => self.push_array([first | 27, a, b, c, d, e, f, g, h]),
         }
+    }
+
+    /// Writes an integer of the type `major`, or with `tag` as a bignum if it has more than 64 bits.
+    fn wide_integer(&mut self, major: u8, tag: u64, number: u128) -> Result<(), Error> {
+        if let Ok(number) = u64::try_from(number) {
+            return self.head(major, number);
+        }
+        let bytes = &number.to_be_bytes()[number.leading_zeros() as usize / 8..];
+        self.head(major::TAG, tag)?;
+        self.head(major::BYTES, bytes.len() as u64)?;
+        self.push(bytes)
     }
 
     /// As `push`, but the usual path takes no address of the bytes, so that they stay in registers.
@@ -182,11 +186,14 @@ pub(super) struct Compound<'e, 'a> {
     indefinite: bool,
 }
 
-macro_rules! items {
+macro_rules! signed {
     ($($method:ident: $type:ty),*) => {$(
         #[inline]
         fn $method(self, value: $type) -> Result<(), Error> {
-            Ok(value.encode(self)?)
+            match i64::from(value) {
+                value @ 0.. => self.head(major::UNSIGNED, value as u64),
+                value => self.head(major::NEGATIVE, !value as u64),
+            }
         }
     )*};
 }
@@ -213,13 +220,37 @@ impl<'e, 'a> ser::Serializer for &'e mut Encoder<'a> {
     type SerializeStruct = Compound<'e, 'a>;
     type SerializeStructVariant = Compound<'e, 'a>;
 
-    items! {
-        serialize_bool: bool, serialize_f32: f32, serialize_f64: f64,
-        serialize_i8: i8, serialize_i16: i16, serialize_i32: i32, serialize_i64: i64, serialize_i128: i128,
-        serialize_u128: u128
-    }
+    signed! { serialize_i8: i8, serialize_i16: i16, serialize_i32: i32, serialize_i64: i64 }
 
     unsigned! { serialize_u8: u8, serialize_u16: u16, serialize_u32: u32, serialize_u64: u64 }
+
+    fn serialize_u128(self, value: u128) -> Result<(), Error> {
+        self.wide_integer(major::UNSIGNED, UNSIGNED_BIGNUM, value)
+    }
+
+    fn serialize_i128(self, value: i128) -> Result<(), Error> {
+        match value {
+            0.. => self.serialize_u128(value as u128),
+            _ => self.wide_integer(major::NEGATIVE, NEGATIVE_BIGNUM, !value as u128),
+        }
+    }
+
+    #[inline]
+    fn serialize_bool(self, value: bool) -> Result<(), Error> {
+        self.push(&[if value { marker::TRUE } else { marker::FALSE }])
+    }
+
+    #[inline]
+    fn serialize_f32(self, value: f32) -> Result<(), Error> {
+        let [a, b, c, d] = value.to_be_bytes();
+        self.push_array([marker::F32, a, b, c, d])
+    }
+
+    #[inline]
+    fn serialize_f64(self, value: f64) -> Result<(), Error> {
+        let [a, b, c, d, e, f, g, h] = value.to_be_bytes();
+        self.push_array([marker::F64, a, b, c, d, e, f, g, h])
+    }
 
     #[inline]
     fn serialize_str(self, value: &str) -> Result<(), Error> {
@@ -238,15 +269,15 @@ impl<'e, 'a> ser::Serializer for &'e mut Encoder<'a> {
 
     fn serialize_bytes(self, value: &[u8]) -> Result<(), Error> {
         self.copied += value.len();
+        self.head(major::BYTES, value.len() as u64)?;
         if value.len() > CHUNK
             && self.may_share
             && let Some(bytes) = share(value)
         {
-            self.head(major::BYTES, value.len() as u64)?;
             (self.may_share, self.left_out) = (false, Some((self.buf.len(), bytes)));
             return Ok(());
         }
-        Ok(types::Bytes(value).encode(self)?)
+        self.push(value)
     }
 
     #[inline]
@@ -373,7 +404,7 @@ macro_rules! compounds {
             #[inline]
             fn end(self) -> Result<(), Error> {
                 if self.indefinite {
-                    types::Array::end(self.encoder)?;
+                    self.encoder.push(&[marker::BREAK])?;
                 }
                 Ok(())
             }

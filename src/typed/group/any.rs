@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use rand_xoshiro::rand_core::Rng;
 use tokio::task::unconstrained;
 use tokio::time::Instant;
 

@@ -6,7 +6,6 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rand_xoshiro::rand_core::Rng;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

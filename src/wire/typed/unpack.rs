@@ -1,13 +1,10 @@
 //! Turns packed arrays into plain ones, so that any CBOR library can read a dead letter.
 
-use std::convert::Infallible;
-
 use bytes::{BufMut, BytesMut};
-use cbor4ii::core::enc;
-use cbor4ii::core::{major, types};
 
 use super::{MAGIC, MAX_ENCODED, PACKED_ARRAY, PACKED_MAGIC, fit, inflate, magic, topic_magic};
 use crate::wire::FrameError;
+use crate::wire::cbor::major;
 use crate::wire::frame::{RemoteTellRef, check_len};
 
 /// The payload with plain arrays. `None` if it has no packed ones, or is malformed.
@@ -37,16 +34,6 @@ pub(crate) fn unpack_tell(tell: &RemoteTellRef<'_>) -> Result<Option<BytesMut>, 
 
 struct Plain(BytesMut);
 
-impl enc::Write for Plain {
-    type Error = Infallible;
-
-    #[inline]
-    fn push(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
-    }
-}
-
 impl Plain {
     /// Items need no tracking of their nesting, because only strings have content other than items.
     fn append(&mut self, mut items: &[u8]) -> Option<()> {
@@ -59,8 +46,10 @@ impl Plain {
                 self.0.extend_from_slice(content);
                 continue;
             }
-            (head[0] >> 5 == major::BYTES).then_some(())?;
-            types::Array::bounded(content.len(), self).ok()?;
+            (head[0] >> 5 == major::BYTES && head[0] & 0x1f < 28).then_some(())?;
+            // The array has the length of the string.
+            self.0.put_u8(major::ARRAY << 5 | head[0] & 0x1f);
+            self.0.extend_from_slice(&head[1..]);
             self.append_numbers(content);
         }
         Some(())

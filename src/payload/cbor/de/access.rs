@@ -2,13 +2,13 @@
 
 use std::marker::PhantomData;
 
-use cbor4ii::core::{major, marker};
 use serde::de::value::BorrowedStrDeserializer;
 use serde::de::{self, DeserializeSeed, Deserializer, Visitor};
 
 use super::{Decoder, Tag};
 use crate::payload::cbor::memory::{Slots, is_derived_field};
 use crate::payload::cbor::{Error, UNDEFINED};
+use crate::wire::cbor::{major, marker};
 
 pub(super) struct Elements<'d, 'de> {
     pub(super) decoder: &'d mut Decoder<'de>,

@@ -4,7 +4,6 @@ use std::any::type_name;
 use std::iter::empty;
 
 use castaway::cast;
-use cbor4ii::core::major;
 use serde::de::value::{SeqDeserializer, U8Deserializer};
 use serde::de::{self, DeserializeSeed, SeqAccess, Visitor};
 
@@ -12,6 +11,7 @@ use super::{Decoder, Elements, too_many};
 use crate::payload::cbor::Error;
 use crate::payload::cbor::memory::Slots;
 use crate::payload::cbor::packed::is_byte;
+use crate::wire::cbor::major;
 
 /// Each byte as a CBOR item.
 static NUMBERS: [[u8; 2]; 256] = {

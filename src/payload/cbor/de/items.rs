@@ -2,10 +2,9 @@
 
 use std::borrow::Cow;
 
-use cbor4ii::core::{major, marker};
-
 use super::{Decoder, is_same, malformed};
 use crate::payload::cbor::{Error, SOME, UNDEFINED};
+use crate::wire::cbor::{major, marker};
 use crate::wire::typed::PACKED_ARRAY;
 
 const STRING_REFERENCE: u64 = 25;

@@ -4,10 +4,9 @@
 
 use std::any::type_name;
 
-use cbor4ii::core::major;
-
 use super::Decoder;
 use crate::payload::cbor::{Error, Sender};
+use crate::wire::cbor::major;
 
 impl Decoder<'_> {
     /// Checks the struct that comes next. It may have gained or lost some of the receiver's `fields`, but not both, and not all.
