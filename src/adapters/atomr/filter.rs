@@ -5,6 +5,7 @@
 //!
 //! * The node where a departure begins sends a notice to all members, with the incarnation that it is about. The daemon gets it once.
 //! * What other nodes repeat of it is hearsay, which counts only if this node cannot reach that member either.
+//! * A notice passes a quarantine on. Otherwise the node that was first to down a lost member would be the only one to refuse it.
 //! * Other nodes can name a new member, but only that member can change its entry. After a departure, only its own word or a
 //!   new `join` brings it back.
 //! * A node that has departed corrects whoever still lists it.
@@ -23,7 +24,8 @@ use tokio::task::unconstrained;
 
 use super::lost_members::lost_member;
 use super::notices::{
-    introduction, is_departing, name_incarnation, notice, own_entry, take_incarnations,
+    introduction, is_departing, name_incarnation, name_quarantine, notice, own_entry,
+    take_incarnations, take_quarantines,
 };
 use super::send_unfiltered;
 use crate::cluster::daemon::is_introduction;
@@ -204,10 +206,7 @@ impl Ledger {
         if !is_departing(&entry.member) {
             return;
         }
-        self.send_to_members(
-            transport,
-            &notice(transport.address(), &entry.member, entry.incarnation),
-        );
+        self.send_to_members(transport, &notice_of(transport, &entry));
         self.depart(entry, is_lost(transport, address));
     }
 
@@ -253,6 +252,11 @@ impl Ledger {
                 departure.is_returning = true;
             }
             return;
+        }
+        for (member, incarnation) in take_quarantines(state) {
+            if self.listed.contains_key(from) && member != self.own {
+                quarantine_if_latest(transport, &member, incarnation);
+            }
         }
         let mut incarnations = take_incarnations(state);
         state.members.retain(|member| {
@@ -315,7 +319,7 @@ impl Ledger {
             departure.is_returning = true;
             return true;
         }
-        let mut correction = notice(transport.address(), &entry.member, entry.incarnation);
+        let mut correction = notice_of(transport, entry);
         if let GossipPdu::Envelope { state, .. } = &mut correction
             && address != from
             && *address != self.own
@@ -328,6 +332,30 @@ impl Ledger {
         let request = GossipPdu::Merge { from: self.own.to_string(), version: VectorClock::new() };
         send_if_quic(transport, address, &request);
         false
+    }
+}
+
+fn notice_of(transport: &ClusterTransport, entry: &Entry) -> GossipPdu {
+    let mut pdu = notice(transport.address(), &entry.member, entry.incarnation);
+    let quarantined = quarantined_at(transport, &entry.member.address);
+    if let (GossipPdu::Envelope { state, .. }, Some(incarnation)) = (&mut pdu, quarantined) {
+        name_quarantine(state, &entry.member.address, incarnation);
+    }
+    pdu
+}
+
+fn quarantined_at(transport: &ClusterTransport, member: &AtomrAddress) -> Option<Incarnation> {
+    let peer = transport.registry().get(&Address::try_from(member).ok()?)?;
+    let status = peer.status();
+    status.quarantine.max(status.quarantined)
+}
+
+fn quarantine_if_latest(transport: &ClusterTransport, member: &AtomrAddress, process: Incarnation) {
+    if incarnation_of(transport, member) == Some(process)
+        && let Ok(address) = Address::try_from(member)
+        && let Ok(peer) = transport.peer(&address)
+    {
+        peer.quarantine(process);
     }
 }
 

@@ -18,8 +18,8 @@ use crate::wire::address::Address;
 /// Starts a task that downs each member of `daemon` that this node has been unable to reach for the duration `after`.
 ///
 /// An atomr daemon does not notice dead nodes: a killed member stays `Up` until somebody calls `down`. This task
-/// calls it. It also [quarantines](crate::Peer::quarantine) the lost process: if that process is still alive, it
-/// is refused until it is restarted.
+/// calls it. It also [quarantines](crate::Peer::quarantine) the lost process, and so do the members that it tells: if that
+/// process is still alive, it is refused until it is restarted.
 ///
 /// The time counts from the end of the member's last association, or from the first dial if there was no association.
 ///

@@ -12,6 +12,9 @@ use crate::wire::address::{Address, Incarnation};
 /// The scheme of the observer in a reachability record that names a departed incarnation. Daemons ignore received records.
 const INCARNATION: &str = "incarnation";
 
+/// The same for a record that names a quarantined one.
+const QUARANTINE: &str = "quarantine";
+
 /// An envelope with only the entry of a departing member. Its clock is empty, because it is not the sender's list.
 pub(super) fn notice(
     from: &Address,
@@ -58,19 +61,44 @@ pub(super) fn name_incarnation(
     member: &Member,
     incarnation: Option<Incarnation>,
 ) {
-    if let Some(Incarnation(number)) = incarnation {
-        let observer = AtomrAddress {
-            protocol: INCARNATION.into(),
-            ..AtomrAddress::local(number.to_string())
-        };
-        state.reachability.terminated(observer, member.address.clone());
+    if let Some(incarnation) = incarnation {
+        add_record(state, INCARNATION, &member.address, incarnation);
     }
+}
+
+/// Says that the sender refuses this process at `member` for good.
+pub(super) fn name_quarantine(
+    state: &mut MembershipState,
+    member: &AtomrAddress,
+    incarnation: Incarnation,
+) {
+    add_record(state, QUARANTINE, member, incarnation);
 }
 
 /// Removes the records that [`name_incarnation`] has added, and returns what they say.
 pub(super) fn take_incarnations(state: &mut MembershipState) -> HashMap<AtomrAddress, Incarnation> {
+    take_records(state, INCARNATION)
+}
+
+/// The same for [`name_quarantine`].
+pub(super) fn take_quarantines(state: &mut MembershipState) -> HashMap<AtomrAddress, Incarnation> {
+    take_records(state, QUARANTINE)
+}
+
+fn add_record(
+    state: &mut MembershipState,
+    scheme: &str,
+    member: &AtomrAddress,
+    Incarnation(number): Incarnation,
+) {
+    let observer =
+        AtomrAddress { protocol: scheme.into(), ..AtomrAddress::local(number.to_string()) };
+    state.reachability.terminated(observer, member.clone());
+}
+
+fn take_records(state: &mut MembershipState, scheme: &str) -> HashMap<AtomrAddress, Incarnation> {
     let records = state.reachability.records.extract_if(|(observer, _), status| {
-        observer.protocol == INCARNATION && *status == ReachabilityStatus::Terminated
+        observer.protocol == scheme && *status == ReachabilityStatus::Terminated
     });
     let parse = |observer: AtomrAddress| observer.system.parse().ok().map(Incarnation);
     records.filter_map(|((observer, member), _)| Some((member, parse(observer)?))).collect()

@@ -172,12 +172,18 @@ fn tie_that_heals_link_by_link_downs_nobody() {
 
 #[test]
 fn only_the_majority_downs_the_other_side() {
-    repeat("daemons::only_the_majority", 4, async |seed| {
+    repeat("daemons::only_the_majority", 6, async |seed| {
         let mut world = World::formed(seed, 5, Recipe::Daemon).await;
         world.set_partition(&[0, 1], &[2, 3, 4], true);
-        world.run(secs(90)).await;
-        assert!(world.agree(&[2, 3, 4]), "{}", world.describe());
-        assert_eq!([0, 1].map(|process| world[process].list().len()), [5; 2]);
+        // With the odd seeds it heals as soon as the first node has downed both.
+        world.until(secs(90), |world| (2..5).any(|it| world[it].list().len() == 3)).await;
+        world.run(secs(if seed % 2 == 0 { 20 } else { 0 })).await;
+        world.set_partition(&[0, 1], &[2, 3, 4], false);
+        for time in [secs(10), secs(600)] {
+            world.run(time).await;
+            assert!(world.agree(&[2, 3, 4]), "{}", world.describe());
+            assert_eq!([0, 1].map(|process| world[process].list().len()), [5; 2]);
+        }
     });
 }
 
