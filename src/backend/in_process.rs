@@ -14,7 +14,7 @@ use tokio::task::coop::cooperative;
 use crate::backend::{
     Backend, BackendLink, DynLink, Incoming, Route, StreamMonitor, from_wire, to_wire,
 };
-use crate::config::seeded::Incarnations;
+use crate::config::seeded::{Incarnations, Machines};
 use crate::config::{Config, Runtime};
 use crate::error::{AssociationError, BindError};
 use crate::identity::{Certificate, CertificateFailure};
@@ -49,6 +49,7 @@ struct Shared {
     changed: Notify,
     /// Only with a seed.
     incarnations: Option<Incarnations>,
+    machines: Arc<Machines>,
 }
 
 #[derive(Default)]
@@ -92,11 +93,16 @@ impl InProcessNetwork {
     /// Each node's incarnation is derived from the seed, unless the node's `Config` sets an incarnation. All nodes run with
     /// [`Runtime::Simulated`]. The module `simulation` lists what can still differ between runs with the same seed.
     pub fn with_seed(seed: u64) -> Self {
-        Self(Arc::new(Shared { incarnations: Some(Incarnations::new(seed)), ..Shared::default() }))
+        Self(Arc::new(Shared {
+            incarnations: Some(Incarnations::new(seed)),
+            machines: Arc::new(Machines::repeatable()),
+            ..Shared::default()
+        }))
     }
 
     /// The settings of a node that joins.
     pub(crate) fn adapt(&self, mut config: Config) -> Config {
+        config.machines = Some(Arc::clone(&self.0.machines));
         if let Some(incarnations) = &self.0.incarnations {
             incarnations.assign(&mut config);
             config.runtime = Runtime::Simulated;
@@ -243,7 +249,8 @@ impl Backend for InProcessBackend {
     }
 
     fn is_absent(&self, record: &Address) -> bool {
-        !self.network.lock().nodes.contains_key(record)
+        let network = self.network.lock();
+        !network.nodes.contains_key(record) && !network.cuts.contains(&pair(&self.address, record))
     }
 
     async fn accept(&self) -> Option<InProcessLink> {

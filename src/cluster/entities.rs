@@ -21,6 +21,7 @@ mod reference;
 mod route;
 mod router;
 mod slot;
+pub(crate) mod term;
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -224,6 +225,11 @@ impl Region {
 
     pub(crate) fn is_host(&self, member: ProcessId) -> bool {
         self.host.placement().hosts.contains(&member)
+    }
+
+    /// Whether the fencing numbers of the present term may be too low for a store, or are running out.
+    pub(crate) fn wants_later_term(&self) -> bool {
+        self.host.wants_later_term()
     }
 
     pub(crate) fn on_handover(&self, from: ProcessId, handover: Handover) {

@@ -39,6 +39,7 @@ mod foreign;
 mod hosting;
 mod inbox;
 mod listing;
+mod memory_file;
 pub(crate) mod operator;
 pub(crate) mod operator_client;
 mod progress;
@@ -46,6 +47,7 @@ mod protocol;
 mod publishing;
 mod removal;
 pub(crate) mod report;
+mod state_folder;
 mod task;
 mod tenure;
 
@@ -188,7 +190,7 @@ impl Cluster {
         Ok(joined?)
     }
 
-    /// Founds a cluster on an operator's word, although too few seeds respond. Call it on one node only, and **only if no member of
+    /// Founds a cluster on an operator's word, although too few seeds or former members respond. Call it on one node only, and **only if no member of
     /// an earlier cluster still runs:** if one does and cannot be reached, there are two clusters.
     ///
     /// It returns at once. A node that hears of a cluster within 5 s of its start, or knows one, joins that instead.

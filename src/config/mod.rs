@@ -37,7 +37,7 @@ pub(crate) mod values;
 pub use builder::ConfigBuilder;
 pub use choices::{Congestion, OnExpiry, Runtime, Tcp};
 use memory::MemoryRange;
-use seeded::Hosts;
+use seeded::{Hosts, Machines};
 
 #[cfg(feature = "qlog")]
 pub(crate) use recording::QlogSettings;
@@ -107,6 +107,8 @@ pub struct Config {
     pub(crate) dial_at: Vec<SocketAddr>,
     /// Replaces DNS in a simulation.
     pub(crate) hosts: Option<Hosts>,
+    /// Replaces the wall clock and the disk on the in-process and the simulated network.
+    pub(crate) machines: Option<Arc<Machines>>,
     pub(crate) max_udp_payload: u16,
     large_packets: bool,
     /// The rate in bytes per second at which large packets begin. One then takes a quarter of a millisecond.
@@ -180,6 +182,7 @@ impl Config {
             tcp: Tcp::Off,
             dial_at: Vec::new(),
             hosts: None,
+            machines: None,
             max_udp_payload: 6500,
             large_packets: true,
             large_packets_from: 60e6,

@@ -1,4 +1,4 @@
-//! What a network for tests puts in place of the wall clock and DNS, so that a run can be repeated.
+//! What a network for tests puts in place of the wall clock, files and DNS, so that a run can be repeated.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,6 +6,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
+
+use tokio::time::Instant;
 
 use super::Config;
 use crate::util::random::SplitMix64;
@@ -30,14 +33,53 @@ impl Incarnations {
     }
 }
 
+/// What the hosts of such a network keep when their processes restart.
+#[derive(Debug)]
+pub(crate) struct Machines {
+    /// The Unix time at one instant of the runtime's clock, which may be paused.
+    origin: (Duration, Instant),
+    /// The content of each file, by its name.
+    pub(crate) files: Mutex<BTreeMap<String, Vec<u8>>>,
+}
+
+// Its state is valid wherever a panic can occur, and programs may rely on this trait of `Config`.
+impl RefUnwindSafe for Machines {}
+
+impl Default for Machines {
+    fn default() -> Self {
+        Self::starting_at(UNIX_EPOCH.elapsed().unwrap_or_default())
+    }
+}
+
+impl Machines {
+    /// Their clocks show the same time in each run.
+    pub(crate) fn repeatable() -> Self {
+        /// 2026, as a Unix time.
+        const START: Duration = Duration::from_secs(1_767_225_600);
+        Self::starting_at(START)
+    }
+
+    fn starting_at(unix_time: Duration) -> Self {
+        Self { origin: (unix_time, Instant::now()), files: Mutex::default() }
+    }
+
+    pub(crate) fn unix_time(&self) -> Duration {
+        let (unix_time, instant) = self.origin;
+        unix_time + instant.elapsed()
+    }
+}
+
 /// The hosts of a simulation, as one node sees them. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Hosts {
     names: Arc<Mutex<Names>>,
-    /// The host whose resolver this is.
-    viewer: Option<String>,
-    is_bound: Arc<dyn Fn(SocketAddr) -> bool + Send + Sync + RefUnwindSafe>,
+    /// The host and the socket of that node.
+    viewer: Option<(String, SocketAddr)>,
+    is_closed: Arc<IsClosed>,
 }
+
+/// Whether the node at the first socket can tell that none runs at the second.
+type IsClosed = dyn Fn(SocketAddr, SocketAddr) -> bool + Send + Sync + RefUnwindSafe;
 
 impl fmt::Debug for Hosts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -61,27 +103,31 @@ type Records = Option<Vec<IpAddr>>;
 impl Hosts {
     #[cfg(feature = "simulation")]
     pub(crate) fn new(
-        is_bound: impl Fn(SocketAddr) -> bool + Send + Sync + RefUnwindSafe + 'static,
+        is_closed: impl Fn(SocketAddr, SocketAddr) -> bool + Send + Sync + RefUnwindSafe + 'static,
     ) -> Self {
-        Self { names: Arc::default(), viewer: None, is_bound: Arc::new(is_bound) }
+        Self { names: Arc::default(), viewer: None, is_closed: Arc::new(is_closed) }
     }
 
     #[cfg(feature = "simulation")]
-    pub(crate) fn seen_from(&self, host: &str) -> Self {
-        Self { viewer: Some(host.into()), ..self.clone() }
+    pub(crate) fn seen_from(&self, host: &str, socket: SocketAddr) -> Self {
+        Self { viewer: Some((host.into(), socket)), ..self.clone() }
     }
 
     pub(crate) fn resolve(&self, name: &str) -> Records {
         let names = self.names.lock();
-        let own = self.viewer.clone().and_then(|host| names.overrides.get(&(host, name.into())));
+        let own =
+            self.viewer.clone().and_then(|(host, _)| names.overrides.get(&(host, name.into())));
         own.or(names.records.get(name)).cloned().unwrap_or(Some(Vec::new()))
     }
 
-    /// Whether no node runs at `host`. A name on which none was started counts only if DNS has never heard of it.
+    /// Whether the viewer can tell that no node runs at `host`. A name on which none was started counts only if DNS has never heard of it.
     pub(crate) fn is_absent(&self, host: &str, port: u16) -> bool {
         let names = self.names.lock();
         match host.parse().ok().or(names.started.get(host).copied()) {
-            Some(ip) => !(self.is_bound)(SocketAddr::new(ip, port)),
+            Some(ip) => self
+                .viewer
+                .as_ref()
+                .is_some_and(|(_, own)| (self.is_closed)(*own, SocketAddr::new(ip, port))),
             None => !names.records.contains_key(host),
         }
     }

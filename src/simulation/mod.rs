@@ -75,7 +75,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::backend::quic::CustomSocket;
-use crate::config::seeded::{Hosts, Incarnations};
+use crate::config::seeded::{Hosts, Incarnations, Machines};
 use crate::config::{Config, Runtime};
 use crate::error::{BindError, ConfigError};
 use crate::identity::Identity;
@@ -109,6 +109,7 @@ struct Shared {
     network: Network,
     hosts: Hosts,
     incarnations: Incarnations,
+    machines: Arc<Machines>,
     nodes: Mutex<Nodes>,
 }
 
@@ -146,12 +147,15 @@ impl Simulation {
 
     fn on(seed: u64, network: Network) -> Self {
         let sockets = network.clone();
-        let (hosts, nodes) = (Hosts::new(move |at| sockets.is_bound(at)), Mutex::default());
+        let hosts =
+            Hosts::new(move |from, to| !sockets.is_bound(to) && !sockets.separates(from, to));
+        let nodes = Mutex::default();
         Self(Arc::new(Shared {
             seed,
             network,
             hosts,
             incarnations: Incarnations::new(seed),
+            machines: Arc::new(Machines::repeatable()),
             nodes,
         }))
     }
@@ -177,7 +181,7 @@ impl Simulation {
         let identity = self.identity(address.host(), socket.ip())?;
         config.advertise_host = Some(address.host().into());
         config.runtime = Runtime::Simulated;
-        config.hosts = Some(self.0.hosts.seen_from(address.host()));
+        config.hosts = Some(self.0.hosts.seen_from(address.host(), socket));
         self.bind_socket(config, socket, &identity)
     }
 
@@ -297,8 +301,9 @@ impl Simulation {
         at: SocketAddr,
         identity: &Identity,
     ) -> Result<ClusterTransport, BindError> {
-        let Shared { seed, network, incarnations, nodes, .. } = &*self.0;
+        let Shared { seed, network, incarnations, machines, nodes, .. } = &*self.0;
         incarnations.assign(&mut config);
+        config.machines = Some(Arc::clone(machines));
         config.available_memory = None;
         let (start, without_spares) = {
             let mut nodes = nodes.lock();

@@ -117,6 +117,12 @@ impl Network {
         _ = if drop { partitions.insert((from, to)) } else { partitions.remove(&(from, to)) };
     }
 
+    /// Whether a partition drops the packets between two nodes, in either direction.
+    pub(super) fn separates(&self, a: SocketAddr, b: SocketAddr) -> bool {
+        let partitions = &self.0.lock().partitions;
+        partitions.contains(&(a, b)) || partitions.contains(&(b, a))
+    }
+
     /// Leads packets from one socket to another through a pipe.
     pub fn route(&self, from: SocketAddr, to: SocketAddr, pipe: PipeId) {
         self.0.lock().routes.insert((from, to), pipe);

@@ -14,6 +14,7 @@ mod member;
 mod namespaces;
 mod networks;
 mod node;
+mod partitions;
 mod paths;
 mod server;
 mod service;

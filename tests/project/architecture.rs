@@ -82,6 +82,7 @@ fn no_layer_below_the_cluster_asks_for_its_feature() {
 #[test]
 fn the_cluster_uses_only_these_parts_of_the_layers_below() {
     let allowed = [
+        "config::seeded::Machines",
         "error",
         "messaging::gossip::membership",
         "messaging::mailbox",
@@ -177,9 +178,11 @@ fn the_pure_modules_know_no_clock_and_no_runtime() {
         "cluster/membership/protocol/heartbeats.rs",
         "cluster/membership/protocol/lease.rs",
         "cluster/membership/protocol/leaving.rs",
+        "cluster/membership/protocol/memory.rs",
         "cluster/membership/protocol/message.rs",
         "cluster/membership/protocol/planning.rs",
         "cluster/membership/protocol/quorum.rs",
+        "cluster/membership/protocol/rivalry.rs",
         "cluster/membership/protocol/view.rs",
         "wire/address.rs",
         "typed/balancer.rs",

@@ -181,6 +181,7 @@ mod tests {
             leaving: BTreeSet::new(),
             own: Some(ProcessId(0)),
             host_since: Some(1),
+            ..Placement::default()
         }
     }
 

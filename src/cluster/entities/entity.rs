@@ -66,9 +66,9 @@ impl<E> Instance<E> {
         naming::split(&self.slot.path).map_or("", |(_, key)| key)
     }
 
-    /// The fencing number. It is greater than that of each earlier instance of this key, for as long as the cluster lives. Let your store
-    /// remember the greatest that it has seen for the key, also in a read, and refuse a write with a lower one. That stops an instance
-    /// whose process was paused in the middle of a handler.
+    /// The fencing number. It is greater than that of each earlier instance of this key. Let your store remember the greatest that it
+    /// has seen for the key, also in a read, and refuse a lower one. That stops an instance whose process was paused in the middle of
+    /// a handler. If the store refuses this number, fail the start or [`stop`](Self::stop), so that a new instance follows.
     #[doc(alias("fencing_token", "epoch"))]
     pub fn fence(&self) -> u64 {
         self.fence

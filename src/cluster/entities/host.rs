@@ -13,14 +13,12 @@ use super::life::{self, Kind};
 use super::naming::{self, EntityError};
 use super::placement::{Key, KindId, Placement, ProcessId};
 use super::slot::{Order, Slot};
+use super::term::MAX_INSTANCES;
 use crate::cluster::actors::checks::undecodable;
 use crate::messaging::mailbox::{Backlog, bytes_in_mailbox};
 use crate::messaging::sink::{Arrival, Obstacle, Undelivered};
 use crate::util::sync::RwLock;
 use crate::util::tasks::BoxFuture;
-
-/// A fencing number has the epoch above so many bits, which count the owner's instances in that epoch.
-const INSTANCE_BITS: u32 = 32;
 
 type HasLease = Box<dyn Fn() -> bool + Send + Sync>;
 
@@ -44,7 +42,9 @@ struct HostState {
     departing: BTreeMap<ProcessId, BTreeSet<(u32, Arc<str>)>>,
     /// Whether it takes no further messages, because this member is leaving or has ended.
     is_closed: bool,
-    started_in_epoch: u32,
+    started_in_term: u32,
+    /// Whether an instance has failed or stopped itself in this term, as one does that its store refuses.
+    may_be_refused: bool,
     live: u64,
     moved: u64,
 }
@@ -175,11 +175,13 @@ impl Host {
                     }
                     return None;
                 }
-                if state.claims.may_start(&state.placement, slot.key) && self.has_lease() {
+                if state.claims.may_start(&state.placement, slot.key)
+                    && state.started_in_term < MAX_INSTANCES
+                    && self.has_lease()
+                {
                     state.live += 1;
-                    state.started_in_epoch = state.started_in_epoch.saturating_add(1);
-                    let fence =
-                        state.placement.epoch << INSTANCE_BITS | u64::from(state.started_in_epoch);
+                    state.started_in_term += 1;
+                    let fence = state.placement.term.fence(state.started_in_term);
                     slot.begin(fence, if state.is_closed { Order::Finish } else { Order::Serve });
                     return Some(fence);
                 }
@@ -189,7 +191,12 @@ impl Host {
     }
 
     /// The instance in `slot` is gone. Returns its last order.
-    pub(super) fn on_stopped(&self, region: &Region, slot: &Slot) -> Option<Order> {
+    pub(super) fn on_stopped(
+        &self,
+        region: &Region,
+        slot: &Slot,
+        has_failed: bool,
+    ) -> Option<Order> {
         let mut state = self.state.write();
         state.live -= 1;
         if state.end_departure(slot) {
@@ -197,15 +204,29 @@ impl Host {
             state.moved += 1;
             region.news.notify_one();
         }
-        slot.end()
+        let order = slot.end();
+        state.may_be_refused |= has_failed || order == Some(Order::Stop);
+        order
+    }
+
+    pub(super) fn wants_later_term(&self) -> bool {
+        let state = self.state.read();
+        state.may_be_refused || state.started_in_term > MAX_INSTANCES / 2
     }
 
     pub(super) fn on_placement(&self, region: &Region, placement: &Arc<Placement>) {
         let state = &mut *self.state.write();
         let before = std::mem::replace(&mut state.placement, Arc::clone(placement));
         state.claims.on_placement(&before, placement);
-        if placement.epoch != before.epoch {
-            state.started_in_epoch = 0;
+        if placement.term != before.term {
+            state.started_in_term = 0;
+            state.may_be_refused = false;
+        }
+        if placement.rival_term != before.rival_term {
+            let greatest = placement.rival_term.fence(MAX_INSTANCES);
+            for slot in sorted(state.slots.values()) {
+                slot.replace_up_to(greatest);
+            }
         }
         // Other members may have run this one's entities meanwhile.
         let has_had_break = placement.host_since != before.host_since;

@@ -92,7 +92,7 @@ pub(super) async fn run(region: Arc<Region>, kind: Arc<Kind>, slot: Arc<Slot>) {
         };
         // `post_stop` and the entity's destructor may panic too.
         let end = AssertUnwindSafe(instance).catch_unwind().await.unwrap_or(End::Panicked);
-        let order = host.on_stopped(&region, &slot);
+        let order = host.on_stopped(&region, &slot, !matches!(end, End::Stopped));
         let has_stopped_itself = matches!((&end, order), (End::Stopped, Some(Order::Stop)));
         is_wanted = kind.singleton.is_some() && !has_stopped_itself;
         let had_panicked = std::mem::replace(&mut has_panicked, matches!(end, End::Panicked));

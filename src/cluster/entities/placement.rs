@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::term::Term;
 use crate::typed::group::rendezvous::{hash, weight};
 use crate::wire::address::Address;
 
@@ -64,6 +65,10 @@ impl Participant {
 pub(crate) struct Placement {
     /// Counts the changes of `owners`.
     pub(crate) epoch: u64,
+    /// Of the instances that start now.
+    pub(crate) term: Term,
+    /// Up to this one, another cluster may have had greater fencing numbers.
+    pub(crate) rival_term: Term,
     /// The members among which the keys of each kind are spread.
     pub(crate) owners: BTreeMap<KindId, Vec<Participant>>,
     pub(crate) members: Vec<Participant>,

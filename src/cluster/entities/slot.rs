@@ -37,7 +37,7 @@ pub(super) enum Order {
     Finish,
     /// Stop after the present message.
     Stop,
-    /// The same, because the entity has another owner.
+    /// The same, because the entity has another owner, or needs a greater fencing number.
     Move,
     /// Run no further code of the application.
     Abort,
@@ -130,6 +130,11 @@ impl Slot {
 
     pub(super) fn stop(&self, fence: u64) {
         self.give_order_if(Order::Stop, |running| running == fence);
+    }
+
+    /// Lets a new instance follow the running one, unless that has a greater number than `fence`.
+    pub(super) fn replace_up_to(&self, fence: u64) {
+        self.give_order_if(Order::Move, |running| running <= fence);
     }
 
     /// Returns whether an instance is running.

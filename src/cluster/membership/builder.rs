@@ -15,6 +15,7 @@ use super::errors::StartError;
 use super::exchange::Exchange;
 use super::hosting::Hosting;
 use super::listing::Listing;
+use super::memory_file::MemoryFile;
 use super::progress::ProgressCheck;
 use super::protocol::{KeepMajorityOrOldest, Lease, Membership, ProcessId, Record, Voters};
 use super::task::Driver;
@@ -132,13 +133,17 @@ impl ClusterBuilder {
     /// If no cluster shows itself for 5 s, the seeds found one. That takes a majority of them, unless all others are known not to
     /// run. Until then the node waits. [`Cluster::found`] founds one by hand.
     ///
+    /// A process whose lease expires leaves a small file for the next one at its address. That one joins any cluster that it finds, but
+    /// counts towards founding only once the former cluster is known to have ended. The file is in `$STATE_DIRECTORY` if that is set.
+    /// Otherwise it is in `~/.local/state/cluster-quic`, or in the temporary folder for a user without a home.
+    ///
     /// This sets the node's default tell handler, and serves the calls `cluster-quic/join`, `members`, `down` and `found`.
     ///
     /// # Seeds that do not respond
     ///
     /// | a seed that does not respond | is known not to run |
     /// |---|---|
-    /// | has a closed port on this host, or is absent from the in-process or simulated network | yes, so the first of three processes on a laptop founds |
+    /// | has a closed port on this host, or is absent from the in-process or simulated network and not cut off | yes, so the first of three processes on a laptop founds |
     /// | has a name that DNS says does not exist, while this node's own name resolves | yes, so the first pod of a StatefulSet founds |
     /// | is silent, has a closed port on another host, or cannot be resolved | no, because a partition looks the same |
     ///
@@ -180,8 +185,12 @@ impl ClusterBuilder {
         });
         let of_entities = Arc::clone(&tenure);
         region.start(own.id, move || of_entities.holds(&of_entities.hosts_until));
+        let mut membership = Membership::new(tenure.clock.now(), own, Voters::new(strategy));
+        let memory_file = MemoryFile::of(node.node());
+        membership.inheritance = memory_file.read();
         let driver = Driver {
-            membership: Membership::new(tenure.clock.now(), own, Voters::new(strategy)),
+            membership,
+            memory_file,
             exchange,
             transport: node.clone(),
             actors: actors.clone(),

@@ -20,10 +20,17 @@ pub(super) struct CensusTaker {
 }
 
 impl CensusTaker {
-    pub(super) fn take(&mut self, now: Time, seeds: &Seeds, node: &ClusterTransport) -> Census {
+    pub(super) fn take(
+        &mut self,
+        now: Time,
+        seeds: &Seeds,
+        node: &ClusterTransport,
+        former_voters: &[Address],
+    ) -> Census {
         let mut census = Census {
             may_hide_seeds: seeds.may_hide_nodes(),
             refused_by: refusing_peer(node),
+            vacant_voters: former_voters.iter().filter(|it| seeds.is_vacant(it)).cloned().collect(),
             ..Census::default()
         };
         self.records.retain(|_, (occupant, seen)| {

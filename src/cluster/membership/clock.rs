@@ -1,9 +1,11 @@
 //! [`Clock`]: the time for leases. Unlike `Instant`, it goes on while the machine is suspended, as the other members' clocks do.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use tokio::time::Instant;
+
+use crate::node_state::NodeState;
 
 /// The clock's first reading. It leaves room for the silences that began before this process.
 const ORIGIN: Duration = Duration::from_hours(1);
@@ -37,6 +39,14 @@ impl Clock {
         let steps = suspended.as_millis() as u64 / STEP_MILLIS;
         let steps = self.suspended_steps.fetch_max(steps, Ordering::Relaxed).max(steps);
         ORIGIN + self.started.elapsed() + Duration::from_millis(steps * STEP_MILLIS)
+    }
+}
+
+/// The wall clock of the host of `node`.
+pub(super) fn unix_time(node: &NodeState) -> Duration {
+    match &node.config.machines {
+        Some(machines) => machines.unix_time(),
+        None => UNIX_EPOCH.elapsed().unwrap_or_default(),
     }
 }
 

@@ -26,6 +26,8 @@ pub(super) struct Hosting {
     region: Arc<Region>,
     /// The number of the view that the entities have.
     view: Option<u64>,
+    /// When they got it.
+    view_since: Instant,
     /// The latest handover for each member.
     sent: BTreeMap<ProcessId, Handover>,
     /// When the news that have come are passed on.
@@ -45,6 +47,7 @@ impl Hosting {
         Self {
             region,
             view: None,
+            view_since: Instant::now(),
             sent: BTreeMap::new(),
             news_due: None,
             handing_over: None,
@@ -95,9 +98,14 @@ impl Hosting {
         self.send_handovers(membership, false);
     }
 
-    /// Gossip may be lost, so a member asks again for what it lacks.
     pub(super) fn on_tick(&mut self, membership: &mut Membership) {
+        // Gossip may be lost, so a member asks again for what it lacks.
         self.send_handovers(membership, true);
+        // Entities also stop themselves for other reasons, which thus cost at most one view in each lease.
+        let is_old = self.view_since.elapsed() >= membership.own.lease.length();
+        if is_old && self.region.wants_later_term() {
+            membership.renew_term();
+        }
     }
 
     fn send_handovers(&mut self, membership: &mut Membership, repeats: bool) {
@@ -130,6 +138,7 @@ impl Hosting {
             && let Some(placement) = membership.placement()
         {
             self.view = view;
+            self.view_since = Instant::now();
             self.region.on_placement(placement);
         }
         let until = membership.hosts_until();

@@ -2,7 +2,7 @@
 //!
 //! The members agree on a sequence of numbered [`View`]s. Each view is chosen by the voters of the one before.
 //!
-//! * `founding` finds a cluster, or makes its view 0.
+//! * `founding` finds a cluster, or makes its view 0. `memory` keeps it from making a second one, and `rivalry` ends one of two.
 //! * `heartbeats` renews this member's lease, and measures the silence of the others. It keeps a `contact` for each.
 //! * `planning` says what the next view should be, `quorum` who may choose it, and `consensus` runs Paxos to choose it,
 //!   in which each voter is an `acceptor`.
@@ -18,7 +18,7 @@
 //! reports more than that and the time since. A voter that has accepted a proposal supports nobody, so no old view grants a lease
 //! after its successor is chosen.
 //!
-//! A process never votes after a restart, because it has a new [`ProcessId`]. So nothing needs a disk, or a wall clock.
+//! A process never votes after a restart, because it has a new [`ProcessId`]. So none of this needs a disk, or a wall clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use crate::cluster::entities::Handover;
 pub(super) use crate::cluster::entities::placement::ProcessId;
+use crate::cluster::entities::term::Term;
 use crate::cluster::membership::Removal;
 use crate::wire::address::Address;
 
@@ -38,9 +39,12 @@ mod heartbeats;
 mod hosting;
 mod lease;
 mod leaving;
+mod memory;
 mod message;
+mod obstacle;
 mod planning;
 mod quorum;
+mod rivalry;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -49,12 +53,15 @@ use acceptor::Acceptor;
 use consensus::Round;
 use contact::Contact;
 pub(super) use contact::Phase;
+pub(super) use founding::Census;
 use founding::Search;
-pub(super) use founding::{Census, JOIN_REQUEST, Obstacle};
 pub(super) use lease::{Lease, RANGE as LEASE_RANGE};
+pub(super) use memory::{Inheritance, Memory};
 use message::Body;
 pub(super) use message::Message;
+pub(super) use obstacle::{JOIN_REQUEST, Obstacle};
 pub(super) use quorum::{KeepMajorityOrOldest, Voters};
+use rivalry::Surrender;
 pub(super) use view::{Member, Record, View};
 use view::{Offer, Position};
 
@@ -100,6 +107,12 @@ pub(super) struct Membership {
     pub(super) handovers: Vec<(ProcessId, Handover, bool)>,
     /// Keeps a member that is leaving in its view, until its entities have moved.
     pub(super) is_handing_over: bool,
+    /// Its wall clock at the last tick.
+    pub(super) wall_clock: Term,
+    /// What its previous process has left.
+    pub(super) inheritance: Inheritance,
+    /// What it leaves for the next process, once it has ended.
+    pub(super) legacy: Option<Memory>,
     offer: Offer,
     voters: Voters,
     /// One for each member of the view, this one included.
@@ -112,7 +125,10 @@ pub(super) struct Membership {
     turn: Option<Time>,
     /// Whether it has asked for a view since the last tick.
     is_fetching: bool,
+    /// When it has last heard a member again while it heard no winning set.
+    reconnected: Time,
     search: Search,
+    surrender: Option<Surrender>,
 }
 
 impl Membership {
@@ -126,6 +142,9 @@ impl Membership {
             outbox: Vec::new(),
             handovers: Vec::new(),
             is_handing_over: false,
+            wall_clock: Term::default(),
+            inheritance: Inheritance::Nothing,
+            legacy: None,
             offer: Offer::default(),
             voters,
             contacts: BTreeMap::new(),
@@ -134,7 +153,9 @@ impl Membership {
             round: None,
             turn: None,
             is_fetching: false,
+            reconnected: Time::ZERO,
             search: Search::new(now),
+            surrender: None,
         }
     }
 
@@ -147,6 +168,9 @@ impl Membership {
         self.advance_leaving(now);
         if self.is_in_view() {
             self.check_lease(now);
+        }
+        if self.is_in_view() {
+            self.advance_surrender(now);
         }
         if self.is_in_view() {
             self.drive_round(now);
@@ -265,6 +289,7 @@ impl Membership {
             // Nothing that it has noted as an outsider says how long a member has been silent.
             self.contacts.clear();
             self.search.note_cluster(now);
+            self.offer.rival_term = self.remembered_rival_term(&view).unwrap_or_default();
         }
         tracing::debug!(
             view = view.number,

@@ -8,10 +8,12 @@ use tokio::time::Instant;
 
 use super::Removal;
 use super::census::CensusTaker;
+use super::clock::unix_time;
 use super::content::Content;
 use super::exchange::{Exchange, Input};
 use super::hosting::{Hosting, Step};
 use super::listing::Listing;
+use super::memory_file::MemoryFile;
 use super::operator::{self, Order, Request};
 use super::progress::ProgressCheck;
 use super::protocol::{Census, Membership, ProcessId, Record, Stage};
@@ -20,6 +22,7 @@ use super::report::word;
 use super::tenure::Tenure;
 use crate::cluster::actors::RemoteActors;
 use crate::cluster::entities::Region;
+use crate::cluster::entities::term::Term;
 use crate::error::AssociationError;
 use crate::telemetry::event::Event;
 use crate::telemetry::stats::{ClusterStats, PeerState};
@@ -48,6 +51,7 @@ pub(super) struct Driver {
     pub(super) tenure: Arc<Tenure>,
     pub(super) progress: ProgressCheck,
     pub(super) hosting: Hosting,
+    pub(super) memory_file: MemoryFile,
 }
 
 impl Driver {
@@ -83,9 +87,10 @@ impl Driver {
                     }
                     _ = ticks.tick() => {
                         let census = match membership.stage {
-                            Stage::Outside => census.take(now(), &seeds, transport),
+                            Stage::Outside => census.take(now(), &seeds, transport, &membership.former_voters()),
                             _ => Census::default(),
                         };
+                        membership.wall_clock = Term::at(unix_time(transport.node()));
                         exchange.on_tick();
                         if progress.has_stopped(transport.node(), membership.own.lease) {
                             membership.on_application_stopped(now());
@@ -130,6 +135,8 @@ impl Driver {
                     self.membership.end(self.tenure.clock.now(), removal);
                 }
                 self.hosting.follow(&mut self.membership, &self.tenure);
+                // Before the news, on which the process may exit.
+                self.memory_file.follow(&mut self.membership);
                 if std::mem::take(&mut self.membership.has_news) {
                     self.publish();
                 }

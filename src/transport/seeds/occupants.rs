@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use super::Seeds;
 use crate::error::AssociationError;
+use crate::telemetry::stats::PeerState;
 use crate::wire::address::Address;
 
 #[derive(Debug)]
@@ -64,6 +65,19 @@ impl Seeds {
             (Some(error), None) => Occupant::Unknown(error.to_string()),
             (None, None) => Occupant::Unknown("no response yet".into()),
         }
+    }
+
+    /// Whether certainly no node runs at an `address` that this node dials, and that need not be a seed.
+    pub(crate) fn is_vacant(&self, address: &Address) -> bool {
+        let is_on_this_host = is_loopback(address)
+            || address.host() == "localhost"
+            || address.host() == self.registry.node.address.host();
+        let is_closed = self.registry.get(address).is_some_and(|peer| {
+            let status = peer.status();
+            status.state != Some(PeerState::Connected)
+                && matches!(status.last_error, Some(AssociationError::PortClosed))
+        });
+        self.is_absent(address) || (is_on_this_host && is_closed)
     }
 
     fn is_absent(&self, seed: &Address) -> bool {

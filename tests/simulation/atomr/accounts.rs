@@ -27,6 +27,8 @@ pub(super) struct Ledger {
     violations: Vec<String>,
     /// The greatest fencing number for each path.
     fences: BTreeMap<String, u64>,
+    /// The fencing number of the last handler for each path.
+    writes: BTreeMap<String, u64>,
     /// The last message that each entity has taken from each sender.
     last: BTreeMap<(String, usize), usize>,
     is_over: bool,
@@ -71,11 +73,6 @@ pub(super) fn reset() {
 
 pub(super) fn stop_sending() {
     ledger(|ledger| ledger.is_over = true);
-}
-
-/// Fencing numbers grow only within one cluster here, because simulated incarnations are no times.
-pub(super) fn on_cluster_ended() {
-    ledger(|ledger| ledger.fences.clear());
 }
 
 #[derive(Serialize, Deserialize)]
@@ -161,7 +158,8 @@ impl Account {
                     .violations
                     .push(format!("{instance:?} starts on {process} beside {other:?}"));
             }
-            if ledger.fences.insert(path.clone(), fence).is_some_and(|before| before >= fence) {
+            let greatest = ledger.fences.entry(path.clone()).or_default();
+            if std::mem::replace(greatest, fence.max(*greatest)) >= fence {
                 ledger.violations.push(format!("the fencing number of {instance:?} has not grown"));
             }
             let (began, instance) = (Instant::now(), Some(instance));
@@ -193,6 +191,7 @@ impl Entity for Account {
     async fn handle(&mut self, instance: &Instance<Self>, job: Job) {
         self.check_fence(instance);
         ledger(|ledger| {
+            ledger.writes.insert(self.path.clone(), instance.fence());
             let fate = &mut ledger.messages[job.id];
             fate.taken.push(Instant::now());
             if ledger.last.insert((self.path.clone(), fate.sender), job.id) > Some(job.id) {
@@ -272,7 +271,7 @@ pub(super) fn check(world: &World) {
     });
 }
 
-/// Call this when all running processes are members, and no fault is left.
+/// Each key replies, and the store accepts its writes. Call this when all running processes are members, and no fault is left.
 pub(super) async fn check_all_are_served(world: &World) {
     for process in world.running() {
         let all = ledger(|ledger| ledger.references[&process].clone());
@@ -283,5 +282,9 @@ pub(super) async fn check_all_are_served(world: &World) {
             "{process}: {replies:?}\n{}",
             world.describe()
         );
+    }
+    let (writes, fences) = ledger(|ledger| (ledger.writes.clone(), ledger.fences.clone()));
+    for (path, fence) in writes {
+        assert_eq!(fence, fences[&path], "the store refuses {path}\n{}", world.describe());
     }
 }

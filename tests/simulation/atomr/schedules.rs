@@ -162,6 +162,8 @@ struct Run {
     pending_starts: BTreeSet<usize>,
     leaving: BTreeSet<usize>,
     hosts: usize,
+    /// The hosts whose process has started for another reason than a removal, and has yet to join.
+    without_memory: BTreeSet<usize>,
     clocks_behind: BTreeSet<usize>,
     /// How many links are broken, and until when nodes may miss each other although none is.
     broken: usize,
@@ -217,7 +219,10 @@ impl Run {
         }
         match *action {
             Action::Disturb(..) => {}
-            Action::Start(host) => self.start(host).await,
+            Action::Start(host) => {
+                self.without_memory.insert(host);
+                self.start(host).await;
+            }
             Action::SetClockBack(host) => _ = self.clocks_behind.insert(host),
             Action::Answer(host, ref answer) => self.world.set_answer(host, answer.as_deref()),
             Action::Suspend(host, time) if matches!(self.recipe, Recipe::Cluster(_)) => {
@@ -262,17 +267,18 @@ impl Run {
         self.unsettled_until = self.unsettled_until.max(Instant::now() + time + secs(5));
     }
 
-    /// Notes the manual's limit: most seeds are outside the cluster, and may be cut off from it. Fails if most hosts and most seeds have
-    /// been calm for a minute without an oldest member.
+    /// Notes the manual's limit: most seeds are outside the cluster and may be cut off from it, and a process has no memory. Fails
+    /// if most hosts and most seeds have been calm for a minute without an oldest member.
     fn check_oldest(&mut self) {
         let (world, now) = (&mut self.world, Instant::now());
         let members = world.members();
-        if members.is_empty() {
-            accounts::on_cluster_ended();
-        }
-        let inside = members.iter().filter(|it| SEED_HOSTS.contains(&world[**it].host)).count();
+        let is_inside = |host: &usize| members.iter().any(|it| world[*it].host == *host);
+        self.without_memory.retain(|host| !is_inside(host));
+        let inside = SEED_HOSTS.into_iter().filter(is_inside).count();
+        let has_forgotten = self.without_memory.iter().any(|it| world.on_host(*it).is_some());
         let may_be_cut_off = self.broken > 0 || now < self.unsettled_until;
-        world.is_beyond_limit |= inside < 2 && !members.is_empty() && may_be_cut_off;
+        world.is_beyond_limit |=
+            inside < 2 && has_forgotten && !members.is_empty() && may_be_cut_off;
         if members.iter().any(|it| world[*it].is_oldest()) {
             self.had_oldest = now;
         }
@@ -314,6 +320,9 @@ impl Run {
                 } else {
                     self.world.crash(process);
                 }
+                if removal == Removal::Left {
+                    self.without_memory.insert(host);
+                }
                 if self.pending_starts.remove(&host) || !self.leaving.contains(&process) {
                     self.restarts.push((Instant::now() + self.world.random.millis(0, 3000), host));
                 }
@@ -348,6 +357,7 @@ async fn run(seed: u64, recipe: Recipe) {
         pending_starts: BTreeSet::new(),
         leaving: BTreeSet::new(),
         hosts: schedule.hosts,
+        without_memory: BTreeSet::new(),
         clocks_behind: BTreeSet::new(),
         broken: 0,
         unsettled_until: Instant::now(),

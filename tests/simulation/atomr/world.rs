@@ -230,7 +230,11 @@ impl World {
 
     /// Gives the hosts `0..hosts` their [`ips`]. The simulation applies faults only to addresses that it knows.
     pub(super) fn register(&self, hosts: usize) {
-        for host in 0..hosts {
+        self.register_from(0, hosts);
+    }
+
+    pub(super) fn register_from(&self, first: usize, hosts: usize) {
+        for host in first..hosts {
             let config = Config::builder("sys").build().unwrap();
             self.simulation
                 .crash(self.simulation.start(config, &host_name(host)).unwrap().address());

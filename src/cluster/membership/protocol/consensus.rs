@@ -10,6 +10,7 @@ use super::planning::is_change;
 use super::quorum::{Premises, Reports};
 use super::view::View;
 use super::{Membership, ProcessId, Sender, Time};
+use crate::cluster::entities::term::Term;
 
 /// After so many heartbeat intervals a proposer starts a new round, because its promises are outdated. A round takes at most five.
 const ROUND_HEARTBEATS: u32 = 6;
@@ -24,6 +25,8 @@ pub(super) struct Round {
     began: Time,
     premises: Premises,
     promises: BTreeMap<ProcessId, Silences>,
+    /// The wall clock in each promise.
+    clocks: BTreeMap<ProcessId, Term>,
     /// The accepted proposal with the greatest ballot. It may have been chosen.
     inherited: Option<Proposal>,
     proposal: Option<View>,
@@ -39,6 +42,13 @@ impl Round {
         }
     }
 
+    /// The lower median. One clock that is far ahead would otherwise raise the fencing numbers beyond those of any later cluster.
+    fn clock(&self) -> Term {
+        let mut clocks = Vec::from_iter(self.clocks.values().copied());
+        clocks.sort();
+        clocks[(clocks.len() - 1) / 2].if_plausible()
+    }
+
     fn reports(&self, chosen: impl Fn(&ProcessId) -> bool) -> Reports<'_> {
         self.promises.iter().filter(|(id, _)| chosen(id)).map(|(id, it)| (*id, it)).collect()
     }
@@ -47,6 +57,10 @@ impl Round {
 impl Membership {
     /// Goes on with this member's round, or begins one if the view should change and it is this member's turn.
     pub(super) fn drive_round(&mut self, now: Time) {
+        // Each further view would have a term that the other cluster has yet to adopt.
+        if self.is_disbanding() {
+            return;
+        }
         let interval = self.own.lease.heartbeat_interval();
         let own_silences = self.silences(now);
         let expected = self.expected_reports(now, &own_silences);
@@ -112,6 +126,7 @@ impl Membership {
             began: now,
             premises: self.premises(now),
             promises,
+            clocks: BTreeMap::from([(self.own.id, self.wall_clock)]),
             inherited,
             proposal: None,
             acceptors: BTreeSet::from([self.own.id]),
@@ -159,7 +174,10 @@ impl Membership {
         }
         let proposal = match &round.inherited {
             Some(inherited) => inherited.view.clone(),
-            None => self.plan(now, view, &round.premises, &reports),
+            None => {
+                let next = self.plan(now, view, &round.premises, &reports);
+                View { term: next.term.max(round.clock()), ..next }
+            }
         };
         tracing::debug!(
             view = proposal.number,
@@ -198,7 +216,8 @@ impl Membership {
         let response = match step {
             Paxos::Prepare(ballot) => self.defer_to(now, ballot).map(|()| {
                 let silences = self.promise(now, ballot);
-                Paxos::Promise { ballot, accepted: self.acceptor.accepted.clone(), silences }
+                let accepted = self.acceptor.accepted.clone();
+                Paxos::Promise { ballot, accepted, silences, clock: self.wall_clock }
             }),
             Paxos::Accept(Proposal { ballot, view }) => self.defer_to(now, ballot).map(|()| {
                 self.acceptor.accepted = Some(Proposal { ballot, view });
@@ -210,11 +229,12 @@ impl Membership {
                 let _already_greater = self.defer_to(now, greater);
                 return;
             }
-            Paxos::Promise { ballot, accepted, silences } => {
+            Paxos::Promise { ballot, accepted, silences, clock } => {
                 if let Some(round) = self.round.as_mut().filter(|it| it.ballot == ballot)
                     && round.proposal.is_none()
                 {
                     round.promises.insert(sender.id, silences);
+                    round.clocks.insert(sender.id, clock);
                     round.inherit(accepted);
                     self.propose_if_all_have_promised(now);
                 }

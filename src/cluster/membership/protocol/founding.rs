@@ -4,13 +4,12 @@
 //! joiners too. Each joiner backs the lowest ready one that it hears, and that one founds the cluster when all that it hears do.
 //! Backing only avoids collisions. Safety comes from view 0, which holds a majority of the seeds and needs all of them to go on.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::message::{Intent, Joiner, Standing};
+use super::obstacle::Obstacle;
 use super::quorum::Verdict;
 use super::view::{Record, View};
 use super::{Membership, Sender, Stage, Time};
@@ -24,9 +23,6 @@ const DNS_DISCOVERY_TIME: Duration = Duration::from_secs(35);
 
 /// How long a message of a stranger counts: three of the longest heartbeat intervals.
 const MEMORY: Duration = Duration::from_secs(3);
-
-/// The name of the call with which a process asks an interceptor for the permission to take part.
-pub(crate) const JOIN_REQUEST: &str = "cluster-quic/join";
 
 /// What a node has found out about its seeds.
 #[derive(Debug, Clone, Default)]
@@ -44,63 +40,8 @@ pub(crate) struct Census {
     pub(crate) may_hide_seeds: bool,
     /// A peer that refuses this process, because it has known another one at this address.
     pub(crate) refused_by: Option<Address>,
-}
-
-/// Why an outsider is still outside.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum Obstacle {
-    Discovery(Duration),
-    NoSeed(BTreeMap<Address, String>),
-    /// So many seeds are joiners, of so many. Nothing is known about these.
-    Seeds(usize, usize, BTreeMap<Address, String>),
-    Founder(Address),
-    Foreign(Address),
-    Refused(Address),
-    /// The interceptor of this node has refused the request to join, with this text.
-    NotAllowed(Address, String),
-    /// These voters of the cluster do not respond.
-    Voters(Vec<Address>),
-    Admission,
-}
-
-impl fmt::Display for Obstacle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        /// How many nodes a message names.
-        const NAMED: usize = 5;
-        let list = |f: &mut fmt::Formatter<'_>, seeds: &BTreeMap<Address, String>| {
-            seeds.iter().take(NAMED).try_for_each(|(seed, why)| write!(f, "; {seed}: {why}"))
-        };
-        match self {
-            Self::Discovery(time) => write!(f, "it looks for a running cluster for {time:?}"),
-            Self::NoSeed(unknown) => {
-                write!(f, "no seed reports a cluster, and this node is no seed")?;
-                list(f, unknown)
-            }
-            Self::Seeds(joiners, all, unknown) => {
-                write!(f, "only {joiners} of {all} seeds say that they are in no cluster")?;
-                list(f, unknown)
-            }
-            Self::Founder(founder) => write!(f, "it waits for {founder} to agree on a founder"),
-            Self::Foreign(node) => write!(
-                f,
-                "{node} runs atomr's daemon or an older release: stop all such nodes first"
-            ),
-            Self::Refused(node) => {
-                write!(f, "{node} knows another process at this address, so a cluster may exist")
-            }
-            Self::NotAllowed(node, why) => {
-                write!(
-                    f,
-                    "the interceptor of {node} must allow the call `{JOIN_REQUEST}`, but has refused it: {why}"
-                )
-            }
-            Self::Voters(silent) => {
-                write!(f, "too few members of the cluster respond")?;
-                silent.iter().take(NAMED).try_for_each(|voter| write!(f, "; {voter} does not"))
-            }
-            Self::Admission => write!(f, "the members have yet to admit it"),
-        }
-    }
+    /// The [former voters](Membership::former_voters) at which certainly no node runs.
+    pub(crate) vacant_voters: BTreeSet<Address>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -120,6 +61,8 @@ pub(super) struct Search {
     is_ready: bool,
     /// Whether an operator has told it to found a cluster, and no cluster has shown itself since.
     is_ordered: bool,
+    /// Whether the cluster that it remembers is known to have ended.
+    pub(super) has_former_cluster_ended: bool,
     /// Whether a winning set of its view responds.
     pub(super) may_join: bool,
     /// The last view in which it has asked to join.
@@ -139,6 +82,7 @@ impl Search {
             is_seed: false,
             is_ready: false,
             is_ordered: false,
+            has_former_cluster_ended: false,
             may_join: false,
             asked: None,
             obstacle: Obstacle::Discovery(DISCOVERY_TIME),
@@ -150,6 +94,7 @@ impl Search {
         self.is_ready = false;
         self.may_join = false;
         self.is_ordered = false;
+        self.has_former_cluster_ended = false;
         self.joiners.clear();
     }
 
@@ -159,8 +104,12 @@ impl Search {
     }
 
     /// The lowest first.
-    fn joiners(&self, now: Time) -> impl Iterator<Item = &Joiner> {
+    pub(super) fn joiners(&self, now: Time) -> impl Iterator<Item = &Joiner> {
         self.joiners.values().filter(move |(_, sent)| now < *sent + MEMORY).map(|(it, _)| it)
+    }
+
+    pub(super) fn joiner_at(&self, now: Time, address: &Address) -> Option<&Joiner> {
+        self.joiners.get(address).filter(|(_, sent)| now < *sent + MEMORY).map(|(it, _)| it)
     }
 }
 
@@ -216,7 +165,14 @@ impl Membership {
         };
         let backs = lowest(is_ready, |it| it.is_ready).map(|record| record.id);
         let lowest = lowest(is_seed, |it| it.is_seed).map(|record| record.address.clone());
-        Box::new(Joiner { record: self.own.clone(), is_seed, is_ready, backs, lowest })
+        Box::new(Joiner {
+            record: self.own.clone(),
+            is_seed,
+            is_ready,
+            backs,
+            lowest,
+            past: self.past(),
+        })
     }
 
     pub(super) fn on_ping_of_stranger(&mut self, now: Time, sender: Sender<'_>, intent: Intent) {
@@ -269,15 +225,7 @@ impl Membership {
             Standing::Member(report)
                 if self.is_in_view() && !self.shares_cluster(sender.position) =>
             {
-                // This cluster counts its unreachable members too, because this process may be the one that is cut off.
-                let size = if self.lease_end.is_some() { self.members().len() } else { 0 };
-                let rank = |size, position: Option<super::Position>| {
-                    (size, Reverse(position.map(|it| it.cluster)))
-                };
-                let theirs = rank(report.reach as usize, sender.position);
-                if report.reach > 0 && theirs > rank(size, self.position()) {
-                    self.give_way(now);
-                }
+                self.on_ack_of_rival(now, sender, &report);
             }
             _ => {}
         }
@@ -320,7 +268,12 @@ impl Membership {
             };
             return;
         }
-        let founders = self.founders(now, census);
+        for voter in self.former_voters() {
+            self.probe(now, &voter);
+        }
+        let former_cluster = self.check_former_cluster(now, census);
+        self.search.has_former_cluster_ended = former_cluster.is_ok();
+        let founders = self.founders(now, census, former_cluster);
         self.search.is_ready = founders.is_ok();
         match founders.and_then(|founders| self.check_backing(now).map(|()| founders)) {
             Ok(founders) => {
@@ -332,7 +285,12 @@ impl Membership {
     }
 
     /// The members of view 0, if this joiner is ready.
-    fn founders(&self, now: Time, census: &Census) -> Result<Vec<Record>, Obstacle> {
+    fn founders(
+        &self,
+        now: Time,
+        census: &Census,
+        former_cluster: Result<(), Obstacle>,
+    ) -> Result<Vec<Record>, Obstacle> {
         let search = &self.search;
         if let Some((node, _)) =
             search.foreign.as_ref().filter(|(_, at)| now < *at + DISCOVERY_TIME)
@@ -348,12 +306,15 @@ impl Membership {
         if let Some(node) = &census.refused_by {
             return Err(Obstacle::Refused(node.clone()));
         }
+        if let Err(damage @ Obstacle::DamagedMemory(_)) = former_cluster {
+            return Err(damage);
+        }
         let is_seed = |it: &&Joiner| it.is_seed || census.running.contains(&it.record.address);
-        let mut seeds = Vec::from_iter(search.joiners(now).filter(is_seed).map(|it| &it.record));
+        let mut seeds = Vec::from_iter(search.joiners(now).filter(is_seed));
         let mut unknown = census.unknown.clone();
         let mute = "it runs, but does not say whether it is in a cluster";
         unknown.extend(census.running.iter().map(|seed| (seed.clone(), mute.to_owned())));
-        unknown.retain(|seed, _| seeds.iter().all(|it| it.address != *seed));
+        unknown.retain(|seed, _| seeds.iter().all(|it| it.record.address != *seed));
         if !census.is_seed {
             return Err(Obstacle::NoSeed(unknown));
         }
@@ -362,15 +323,23 @@ impl Membership {
         if seeds.len() < all / 2 && !unknown.is_empty() {
             return Err(Obstacle::Seeds(1 + seeds.len(), all, unknown));
         }
+        former_cluster?;
+        // A seed whose former cluster may run counts like a vacant one.
+        let waiting = Vec::from_iter(seeds.extract_if(.., |it| !it.past.counts_for_founding()));
+        if seeds.len() < all / 2 && !unknown.is_empty() {
+            let why = "it remembers a cluster that may still run";
+            unknown.extend(waiting.iter().map(|it| (it.record.address.clone(), why.to_owned())));
+            return Err(Obstacle::Seeds(1 + seeds.len(), all, unknown));
+        }
         let relies_on_dns =
             census.may_hide_seeds || (census.unregistered > 0 && seeds.len() < all / 2);
         if relies_on_dns && now < search.began + DNS_DISCOVERY_TIME {
             return Err(Obstacle::Discovery(DNS_DISCOVERY_TIME));
         }
-        seeds.truncate(all / 2);
-        seeds.push(&self.own);
-        seeds.sort_by_key(|record| &record.address);
-        Ok(seeds.into_iter().cloned().collect())
+        let others = seeds.into_iter().take(all / 2).map(|it| &it.record);
+        let mut founders = Vec::from_iter(others.chain([&self.own]).cloned());
+        founders.sort_by(|a, b| a.address.cmp(&b.address));
+        Ok(founders)
     }
 
     fn check_backing(&self, now: Time) -> Result<(), Obstacle> {

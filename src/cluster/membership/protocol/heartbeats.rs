@@ -54,11 +54,14 @@ impl Membership {
             Stage::Ended { .. } => return,
         };
         let condemned = Vec::from_iter(self.ids(|contact| contact.condemned.is_some()));
-        self.send(to, Body::Ping(Ping { sent: now, intent, condemned, offer: self.open_offer() }));
+        let offer = self.open_offer();
+        let yielded_term = self.yielded_term();
+        self.send(to, Body::Ping(Ping { sent: now, intent, condemned, offer, yielded_term }));
     }
 
     pub(super) fn on_ping(&mut self, now: Time, sender: Sender<'_>, ping: Ping) {
-        let Ping { sent, intent, condemned, offer } = ping;
+        let Ping { sent, intent, condemned, offer, yielded_term } = ping;
+        let is_of_rival = self.is_in_view() && !self.shares_cluster(sender.position);
         if self.is_in_view() && self.is_from_member(sender) {
             self.on_ping_of_member(now, sender.id, &intent);
             for member in condemned {
@@ -66,6 +69,9 @@ impl Membership {
             }
         } else {
             self.on_ping_of_stranger(now, sender, intent);
+        }
+        if let Some(term) = yielded_term.filter(|_| is_of_rival) {
+            self.adopt_term(now, term);
         }
         let standing = match self.stage {
             Stage::Ended { .. } => return,
@@ -76,6 +82,7 @@ impl Membership {
                 awaits_view: self.acceptor.promised.is_some(),
                 reach: self.reach(now),
                 silences: self.silences(now),
+                rival_term: self.view.as_ref().filter(|_| is_of_rival).map(|it| it.rival_term),
             }),
         };
         self.send(vec![sender.address.clone()], Body::Ack(Ack { to: sender.id, sent, standing }));
@@ -87,6 +94,10 @@ impl Membership {
     }
 
     fn on_ping_of_member(&mut self, now: Time, member: ProcessId, intent: &Intent) {
+        let is_heard = |id| id == self.own.id || self.contacts[&id].silence(now).is_none();
+        if !is_heard(member) && self.voters.weigh(is_heard) == Verdict::Loses {
+            self.reconnected = now;
+        }
         let Some(contact) = self.contacts.get_mut(&member) else { return };
         contact.heard = now;
         contact.vouched = now;
@@ -161,6 +172,7 @@ impl Membership {
         if now >= self.lease_end.unwrap_or(first_end)
             && !(self.lease_end.is_some() && is_undecided())
         {
+            self.remember_cluster();
             self.end(now, Removal::LeaseExpired);
         }
     }

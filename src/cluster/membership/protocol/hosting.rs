@@ -13,10 +13,11 @@ use crate::cluster::entities::placement::{KindId, Participant, Placement};
 
 impl Member {
     /// Sets the `offer` and `host_since` of this entry in view `number`, in which both are still those of the previous view.
-    pub(super) fn update_hosting(&mut self, number: u64, offer: &Offer) {
+    pub(super) fn update_hosting(&mut self, number: u64, offer: &Offer, may_fence: bool) {
         let was_fenced = !self.offer.kinds.is_empty() && self.host_since.is_none();
+        let is_silent = self.silence >= self.record.lease.fencing_silence();
         let is_fenced =
-            self.silence >= self.record.lease.fencing_silence() || (was_fenced && self.is_suspect);
+            if was_fenced { is_silent || self.is_suspect } else { is_silent && may_fence };
         self.offer = self.offer.with(offer);
         if is_fenced || self.offer.kinds.is_empty() {
             self.host_since = None;
@@ -69,6 +70,13 @@ impl Membership {
         }
     }
 
+    /// Asks for a view with a later term.
+    pub(crate) fn renew_term(&mut self) {
+        if self.stage == Stage::Member && self.open_offer().is_none() {
+            self.offer.renewals += 1;
+        }
+    }
+
     pub(super) fn is_host(&self, member: ProcessId) -> bool {
         self.view.as_ref().and_then(|view| view.member(member)?.host_since).is_some()
     }
@@ -112,6 +120,8 @@ impl Membership {
         let leaving = view.hosts().filter(|member| member.offer.is_leaving);
         Some(Placement {
             epoch: view.epoch,
+            term: view.term,
+            rival_term: view.rival_term,
             owners: view.owners().into_iter().map(participants).collect(),
             members: view.members.iter().map(participant).collect(),
             hosts: view.hosts().map(|member| member.record.id).collect(),

@@ -62,6 +62,11 @@ impl Lease {
         self.for_entities() + self.heartbeat_interval() / 2
     }
 
+    /// How long a member that was cut off waits for the links of the others, before it takes their entities away.
+    pub(super) fn reconnection_time(self) -> Duration {
+        5 * self.heartbeat_interval()
+    }
+
     /// The silence after which a member is removed. It notices the end of its lease at its next heartbeat.
     pub(super) fn fatal_silence(self) -> Duration {
         self.0 + self.heartbeat_interval() + self.removal_margin()

@@ -118,7 +118,8 @@ impl Membership {
     /// The member ends when it hears of this. Otherwise it is silent, and is removed for that.
     pub(super) fn condemn(&mut self, now: Time, member: ProcessId) {
         if member == self.own.id {
-            self.end(now, Removal::Downed);
+            let has_met_other = self.surrender.is_some();
+            self.end(now, if has_met_other { Removal::OtherCluster } else { Removal::Downed });
         } else if let Some(contact) =
             self.contacts.get_mut(&member).filter(|it| it.condemned.is_none())
         {
@@ -126,16 +127,6 @@ impl Membership {
             contact.phase = Phase::Down;
             self.has_news = true;
         }
-    }
-
-    /// Ends this cluster. Its other members may have no seed that leads to the other one.
-    pub(super) fn give_way(&mut self, now: Time) {
-        let own = self.own.id;
-        for member in self.ids(|_| true).into_iter().filter(|id| *id != own) {
-            self.condemn(now, member);
-        }
-        self.ping_all(now);
-        self.end(now, Removal::OtherCluster);
     }
 
     /// `removal`: from when it may be removed.

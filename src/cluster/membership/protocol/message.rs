@@ -12,6 +12,7 @@ use super::acceptor::{Acceptor, Ballot, Proposal};
 use super::view::{Offer, Position, Record, View};
 use super::{ProcessId, Time};
 use crate::cluster::entities::Handover;
+use crate::cluster::entities::term::Term;
 use crate::wire::address::Address;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -58,6 +59,9 @@ pub(super) struct Ping {
     pub(super) condemned: Vec<ProcessId>,
     /// The sender's, while its entry in the view has another.
     pub(super) offer: Option<Offer>,
+    /// The term of the sender's view, while its cluster gives way to another.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) yielded_term: Option<Term>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -114,6 +118,9 @@ pub(super) struct Report {
     /// How many members it reaches, itself included. 0 before its first lease.
     pub(super) reach: u32,
     pub(super) silences: Silences,
+    /// That of the sender's view, for a receiver in another cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) rival_term: Option<Term>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -126,6 +133,21 @@ pub(super) struct Joiner {
     pub(super) backs: Option<ProcessId>,
     /// The lowest seed that it hears. Seekers with different DNS answers meet there.
     pub(super) lowest: Option<Address>,
+    pub(super) past: Past,
+}
+
+/// What a joiner remembers of the cluster of its previous process.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) enum Past {
+    #[default]
+    Nothing,
+    /// The cluster may still run. The process had this view, and had accepted a successor with this ballot.
+    CutOff { position: Position, accepted: Option<Ballot> },
+    /// The cluster of this founder has ended.
+    Ended { cluster: ProcessId },
+    /// Its memory is damaged.
+    #[serde(other)]
+    Unknown,
 }
 
 /// A step towards the view after that of the message's position.
@@ -136,6 +158,8 @@ pub(super) enum Paxos {
         ballot: Ballot,
         accepted: Option<Proposal>,
         silences: Silences,
+        /// The sender's wall clock.
+        clock: Term,
     },
     Accept(Proposal),
     Accepted(Ballot),

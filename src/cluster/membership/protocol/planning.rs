@@ -41,7 +41,8 @@ impl Membership {
             };
             let mut member =
                 Member { is_suspect, silence: silence.unwrap_or_default(), ..member.clone() };
-            member.update_hosting(next.number, self.offer_of(id));
+            member.update_hosting(next.number, self.offer_of(id), premises.may_fence);
+            next.rival_term = next.rival_term.max(member.offer.rival_term);
             next.members.push(member);
         }
         for (record, asked, number) in self.candidates.values() {
@@ -54,6 +55,7 @@ impl Membership {
             }
         }
         next.epoch += u64::from(!next.has_same_owners(view));
+        next.term = view.term.max(next.rival_term).next();
         next
     }
 }

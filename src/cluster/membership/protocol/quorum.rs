@@ -56,10 +56,7 @@ impl Voters {
     }
 
     pub(super) fn elect(&mut self, view: &View) {
-        let mut voters = Vec::from_iter(view.voters());
-        // A suspect is probably dead, and must not win a tie.
-        voters.sort_by_key(|member| member.is_suspect);
-        let ranked = voters.into_iter().zip(1..).map(|(member, up_number)| {
+        let ranked = view.ranked_voters().into_iter().zip(1..).map(|(member, up_number)| {
             (member.record.id, AtomrMember { up_number, ..member.to_atomr(MemberStatus::Up) })
         });
         self.all = ranked.collect();
@@ -88,13 +85,18 @@ impl Voters {
         for (id, member) in self.all.iter().filter(|(id, _)| !abstains(*id)) {
             if in_set(*id) { set.push(member) } else { rest.push(member) }
         }
+        self.decide(&set, &rest)
+    }
+
+    /// Weighs a `set` of any view's voters against the `rest`.
+    pub(super) fn decide(&self, set: &[&AtomrMember], rest: &[&AtomrMember]) -> Verdict {
         if set.is_empty() {
             return Verdict::Loses;
         }
         if rest.is_empty() {
             return Verdict::Wins;
         }
-        match catch_unwind(AssertUnwindSafe(|| self.strategy.decide(&set, &rest))) {
+        match catch_unwind(AssertUnwindSafe(|| self.strategy.decide(set, rest))) {
             Ok(DowningDecision::DownUnreachable) => Verdict::Wins,
             Ok(DowningDecision::Stay) => Verdict::Undecided,
             // With `DownAll`, the other side comes to the same decision. After a panic, only losing is safe.
@@ -133,6 +135,8 @@ pub(super) struct Premises {
     /// These are silent, and an operator has downed them.
     dismissed: BTreeSet<ProcessId>,
     has_lease: bool,
+    /// `false` just after the proposer was cut off itself. The others' links may then be about to return.
+    pub(super) may_fence: bool,
 }
 
 /// Some voters, each with the silences that it reports. The proposer is one of them.
@@ -145,12 +149,13 @@ impl Membership {
             ended: self.ids(|it| it.end == Some(End::Silent)),
             dismissed: self.ids(|it| it.is_dismissed(now)),
             has_lease: self.lease_end.is_some_and(|end| now < end),
+            may_fence: now >= self.reconnected + self.own.lease.reconnection_time(),
         }
     }
 
     /// Whether the voters with `reports` may choose the next view.
     pub(super) fn is_quorum(&self, premises: &Premises, reports: &Reports<'_>) -> bool {
-        let Premises { retired, ended, dismissed, has_lease } = premises;
+        let Premises { retired, ended, dismissed, has_lease, .. } = premises;
         let in_set = |id| reports.contains_key(&id);
         // View 0 needs all its members. Each has only one view 0, so of two that share a member at most one has a successor.
         if self.position().is_some_and(|position| position.number == 0) {

@@ -9,13 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::ProcessId;
 use super::lease::Lease;
 use crate::cluster::entities::placement::KindId;
+use crate::cluster::entities::term::Term;
 use crate::wire::address::{Address, Incarnation};
-
-/// 2025, as a Unix time.
-const EPOCH_ORIGIN: Duration = Duration::from_secs(1_735_689_600);
-
-/// Keeps fencing numbers within an `i64`. An incarnation beyond it is no time.
-const MAX_FIRST_EPOCH: u64 = 3 << 29;
 
 /// What a process says about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -34,11 +29,20 @@ pub(super) struct Offer {
     pub(super) kinds: BTreeSet<KindId>,
     /// If so, it owns only the kinds that no other member hosts.
     pub(super) is_leaving: bool,
+    /// The greatest term of another cluster that it has heard of.
+    pub(super) rival_term: Term,
+    /// Counts its requests for a view that only has a later term.
+    pub(super) renewals: u64,
 }
 
 impl Offer {
     pub(super) fn with(&self, other: &Self) -> Self {
-        Self { kinds: &self.kinds | &other.kinds, is_leaving: self.is_leaving || other.is_leaving }
+        Self {
+            kinds: &self.kinds | &other.kinds,
+            is_leaving: self.is_leaving || other.is_leaving,
+            rival_term: self.rival_term.max(other.rival_term),
+            renewals: self.renewals.max(other.renewals),
+        }
     }
 }
 
@@ -86,9 +90,12 @@ pub(crate) struct View {
     pub(super) joins: i32,
     /// The members of the previous view that have left, and were not downed.
     pub(crate) left: Vec<ProcessId>,
-    /// Counts the views in which the owners of entities have changed. It begins at the founders' latest start in seconds, so that fencing
-    /// numbers usually go on growing when a cluster is founded again.
+    /// Counts the views in which the owners of entities have changed.
     pub(super) epoch: u64,
+    /// Greater than that of the previous view, and than `rival_term`.
+    pub(super) term: Term,
+    /// The greatest that any member has offered so far.
+    pub(super) rival_term: Term,
 }
 
 impl View {
@@ -104,17 +111,12 @@ impl View {
             joins: 0,
             left: Vec::new(),
             epoch: 0,
+            term: Term::default(),
+            rival_term: Term::default(),
         };
         for record in members {
             view.admit(record);
         }
-        let started = view
-            .members
-            .iter()
-            .map(|member| Duration::from_micros(member.record.incarnation.0))
-            .max();
-        let since_origin = started.unwrap_or_default().saturating_sub(EPOCH_ORIGIN).as_secs();
-        view.epoch = if since_origin < MAX_FIRST_EPOCH { since_origin } else { 0 };
         view
     }
 
@@ -139,6 +141,13 @@ impl View {
         self.members.iter().find(|member| member.record.id == id)
     }
 
+    /// The voters, in the order in which they win a tie. A suspect is probably dead, and must not win one.
+    pub(super) fn ranked_voters(&self) -> Vec<&Member> {
+        let mut voters = Vec::from_iter(self.voters());
+        voters.sort_by_key(|member| member.is_suspect);
+        voters
+    }
+
     /// The members that choose the next view and renew leases, the oldest first.
     pub(super) fn voters(&self) -> impl Iterator<Item = &Member> {
         let mut voting_suspects = match self.members.iter().filter(|it| !it.is_suspect).count() {
@@ -154,27 +163,5 @@ impl View {
             }
             !member.is_suspect
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_cluster_that_is_founded_later_has_later_epochs() {
-        let founded = |started: u64| {
-            let address = Address::new("sys", "a", 1).unwrap();
-            let id = ProcessId(1);
-            let incarnation = Incarnation(started);
-            View::founded_by(
-                id,
-                [Record { id, address, incarnation, roles: Vec::new(), lease: Lease::DEFAULT }],
-            )
-            .epoch
-        };
-        let now_micros = 1_800_000_000_000_000;
-        assert_eq!(founded(now_micros + 60_000_000), founded(now_micros) + 60);
-        assert_eq!((founded(7), founded(u64::MAX)), (0, 0));
     }
 }

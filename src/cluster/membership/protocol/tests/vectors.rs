@@ -16,12 +16,30 @@ fn specification_has_each_message() {
         Ballot { round: 3, proposer: own.id },
         Silences::from([(other, Silence { length: secs(4), is_suspicious: true })]),
     );
-    let ping =
-        |intent| Body::Ping(Ping { sent: secs(9), intent, condemned: Vec::new(), offer: None });
-    let joiner =
-        Joiner { record: own.clone(), is_seed: true, is_ready: false, backs: None, lowest: None };
-    let report =
-        Report { supports: true, awaits_view: false, reach: 2, silences: silences.clone() };
+    let ping = |intent| {
+        Body::Ping(Ping {
+            sent: secs(9),
+            intent,
+            condemned: Vec::new(),
+            offer: None,
+            yielded_term: None,
+        })
+    };
+    let joiner = Joiner {
+        record: own.clone(),
+        is_seed: true,
+        is_ready: false,
+        backs: None,
+        lowest: None,
+        past: Past::CutOff { position: view.position(), accepted: Some(ballot) },
+    };
+    let report = Report {
+        supports: true,
+        awaits_view: false,
+        reach: 2,
+        silences: silences.clone(),
+        rival_term: None,
+    };
     let farewell = Farewell {
         has_left: true,
         view: view.clone(),
@@ -38,7 +56,12 @@ fn specification_has_each_message() {
         Body::Fetch,
         Body::View(view.clone()),
         Body::Paxos(Paxos::Prepare(ballot)),
-        Body::Paxos(Paxos::Promise { ballot, accepted: None, silences }),
+        Body::Paxos(Paxos::Promise {
+            ballot,
+            accepted: None,
+            silences,
+            clock: Term::at(secs(1_800_000_000)),
+        }),
         Body::Paxos(Paxos::Accept(Proposal { ballot, view: view.clone() })),
         Body::Paxos(Paxos::Accepted(ballot)),
         Body::Paxos(Paxos::Refusal(ballot)),
