@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::panic::RefUnwindSafe;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
@@ -38,8 +39,8 @@ impl Incarnations {
 pub(crate) struct Machines {
     /// The Unix time at one instant of the runtime's clock, which may be paused.
     origin: (Duration, Instant),
-    /// The content of each file, by its name.
-    pub(crate) files: Mutex<BTreeMap<String, Vec<u8>>>,
+    /// The content of each file.
+    pub(crate) files: Mutex<BTreeMap<PathBuf, Vec<u8>>>,
 }
 
 // Its state is valid wherever a panic can occur, and programs may rely on this trait of `Config`.

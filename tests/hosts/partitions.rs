@@ -95,8 +95,9 @@ impl Supervisor {
         paths
     }
 
+    /// The system chooses the port of a member that is no seed.
     fn start(&self, host: usize) -> Member {
-        self.start_at(host, PORT)
+        self.start_at(host, if host < self.seeds.split(' ').count() { PORT } else { 0 })
     }
 
     fn start_at(&self, host: usize, port: u16) -> Member {
@@ -157,11 +158,11 @@ impl Supervisor {
         for host in &self.hosts[..few] {
             host.set_firewall(&Vec::from_iter(rules.iter().map(String::as_str)));
         }
-        self.until(|this| (0..few).all(|host| this.status(host).contains("not joined")));
+        let names_all = |status: String| others.iter().all(|ip| status.contains(&ip.to_string()));
+        let all_wait = |this: &Self| (0..few).all(|host| names_all(this.status(host)));
+        self.until(all_wait);
         sleep(FOUNDING);
-        for status in (0..few).map(|host| self.status(host)) {
-            assert!(others.iter().all(|ip| status.contains(&ip.to_string())), "{status}");
-        }
+        self.until(all_wait);
     }
 
     fn heal(&mut self) {
@@ -188,8 +189,15 @@ fn sole_seed_without_a_home_waits_also_if_its_file_is_damaged() {
     std::fs::write(&file, b"").unwrap();
     supervisor.restart(0);
     sleep(FOUNDING);
-    let status = supervisor.status(0);
-    assert!(status.contains(file.to_str().unwrap()), "{status}");
+    supervisor.until(|this| this.status(0).contains(file.to_str().unwrap()));
+    supervisor.heal();
+}
+
+#[test]
+fn cluster_comes_back_after_an_outage_although_most_members_get_new_ports() {
+    let Some(mut supervisor) = Supervisor::new(3, 1, &["XDG_STATE_HOME"]) else { return };
+    supervisor.hosts.iter().for_each(|host| host.set_firewall(&["meta l4proto udp drop"]));
+    supervisor.until(|this| (0..3).all(|host| this.status(host).contains("not joined")));
     supervisor.heal();
 }
 

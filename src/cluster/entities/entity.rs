@@ -68,7 +68,8 @@ impl<E> Instance<E> {
 
     /// The fencing number. It is greater than that of each earlier instance of this key. Let your store remember the greatest that it
     /// has seen for the key, also in a read, and refuse a lower one. That stops an instance whose process was paused in the middle of
-    /// a handler. If the store refuses this number, fail the start or [`stop`](Self::stop), so that a new instance follows.
+    /// a handler. If the store refuses this number, fail the start or panic, so that a new instance follows. So does
+    /// [`stop`](Self::stop), but only with the next message.
     #[doc(alias("fencing_token", "epoch"))]
     pub fn fence(&self) -> u64 {
         self.fence

@@ -133,9 +133,9 @@ impl ClusterBuilder {
     /// If no cluster shows itself for 5 s, the seeds found one. That takes a majority of them, unless all others are known not to
     /// run. Until then the node waits. [`Cluster::found`] founds one by hand.
     ///
-    /// A process whose lease expires leaves a small file for the next one at its address. That one joins any cluster that it finds, but
-    /// counts towards founding only once the former cluster is known to have ended. The file is in `$STATE_DIRECTORY` if that is set.
-    /// Otherwise it is in `~/.local/state/cluster-quic`, or in the temporary folder for a user without a home.
+    /// A member that is removed while it is cut off leaves a small file for the next process at its address. That one joins any cluster
+    /// that it finds, but counts towards founding only once the former cluster is known to have ended. The file is in `$STATE_DIRECTORY`
+    /// if that is set. Otherwise it is in the user's state folder, usually `~/.local/state/cluster-quic`, or else in the temporary folder.
     ///
     /// This sets the node's default tell handler, and serves the calls `cluster-quic/join`, `members`, `down` and `found`.
     ///
@@ -186,7 +186,7 @@ impl ClusterBuilder {
         let of_entities = Arc::clone(&tenure);
         region.start(own.id, move || of_entities.holds(&of_entities.hosts_until));
         let mut membership = Membership::new(tenure.clock.now(), own, Voters::new(strategy));
-        let memory_file = MemoryFile::of(node.node());
+        let mut memory_file = MemoryFile::of(node.node());
         membership.inheritance = memory_file.read();
         let driver = Driver {
             membership,

@@ -109,7 +109,6 @@ pub(super) struct Membership {
     pub(super) is_handing_over: bool,
     /// Its wall clock at the last tick.
     pub(super) wall_clock: Term,
-    /// What its previous process has left.
     pub(super) inheritance: Inheritance,
     /// What it leaves for the next process, once it has ended.
     pub(super) legacy: Option<Memory>,
@@ -143,7 +142,7 @@ impl Membership {
             handovers: Vec::new(),
             is_handing_over: false,
             wall_clock: Term::default(),
-            inheritance: Inheritance::Nothing,
+            inheritance: Inheritance::default(),
             legacy: None,
             offer: Offer::default(),
             voters,
@@ -289,7 +288,7 @@ impl Membership {
             // Nothing that it has noted as an outsider says how long a member has been silent.
             self.contacts.clear();
             self.search.note_cluster(now);
-            self.offer.rival_term = self.remembered_rival_term(&view).unwrap_or_default();
+            self.offer.rival_term = self.inheritance.rival_term(&view);
         }
         tracing::debug!(
             view = view.number,

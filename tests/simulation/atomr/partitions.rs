@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::accounts::Job;
-use super::world::{CLUSTER, World, host_name};
+use super::world::{CLUSTER, World, address, host_name};
 use super::{accounts, repeat, secs};
 
 async fn supervised(seed: u64, seeds: &[usize], size: usize) -> World {
@@ -74,6 +74,42 @@ fn seeds_wait_although_a_voter_changes_sides() {
         world.run(secs(40)).await;
         world.set_partition(&[0, 1, 2], &[3, 4], false);
         until_all_are_members(&mut world, 5, secs(30)).await;
+    });
+}
+
+#[test]
+fn one_process_without_a_memory_makes_no_second_cluster() {
+    repeat("one_process_without_a_memory", 3, async |seed| {
+        // A voter of the larger side comes back on the smaller one, or a seed of the smaller side loses its folder.
+        let (size, small, forgetful): (_, &[_], _) = match seed % 3 {
+            0 => (5, &[0, 1], 2),
+            1 => (5, &[0, 1], 4),
+            _ => (7, &[0, 1, 2], 2),
+        };
+        let mut world = supervised(seed, &[0, 1, 2], size).await;
+        let large = Vec::from_iter((small.len()..size).filter(|host| *host != forgetful));
+        world.set_partition(small, &Vec::from_iter(small.len()..size), true);
+        world.run(secs(if small.contains(&forgetful) { 10 } else { 60 })).await;
+        world.crash(forgetful);
+        world.set_partition(&[0, 1], &[forgetful], false);
+        world.set_partition(&[forgetful], &large, true);
+        world.start(forgetful, CLUSTER).await;
+        world.run(secs(60)).await;
+        assert_eq!(hosts_of_members(&world), large);
+    });
+}
+
+#[test]
+fn seeds_that_are_downed_over_a_one_way_link_wait() {
+    repeat("downed_over_a_one_way_link", 2, async |seed| {
+        let mut world = supervised(seed, &[0, 1, 2], 5).await;
+        for (from, to) in [0, 1].into_iter().flat_map(|from| (2..5).map(move |to| (from, to))) {
+            world.simulation.partition_one_way(&address(from), &address(to));
+        }
+        world.run(secs(6)).await;
+        assert!([0, 1].iter().all(|host| world[2].cluster().down(&address(*host).into())));
+        world.run(secs(60)).await;
+        assert_eq!(hosts_of_members(&world), [2, 3, 4]);
     });
 }
 

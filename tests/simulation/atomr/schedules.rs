@@ -267,18 +267,20 @@ impl Run {
         self.unsettled_until = self.unsettled_until.max(Instant::now() + time + secs(5));
     }
 
-    /// Notes the manual's limit: most seeds are outside the cluster and may be cut off from it, and a process has no memory. Fails
+    /// Notes the manual's limit: most seeds have no memory, and may be cut off from all members. Fails
     /// if most hosts and most seeds have been calm for a minute without an oldest member.
     fn check_oldest(&mut self) {
         let (world, now) = (&mut self.world, Instant::now());
         let members = world.members();
         let is_inside = |host: &usize| members.iter().any(|it| world[*it].host == *host);
         self.without_memory.retain(|host| !is_inside(host));
-        let inside = SEED_HOSTS.into_iter().filter(is_inside).count();
-        let has_forgotten = self.without_memory.iter().any(|it| world.on_host(*it).is_some());
+        let runs = |host: &usize| world.on_host(*host).is_some();
+        let has_forgotten = |host: &usize| runs(host) && self.without_memory.contains(host);
+        // On this network a seed that does not run is vacant, and counts as one without a memory.
+        let may_found = SEED_HOSTS.iter().any(has_forgotten)
+            && SEED_HOSTS.iter().filter(|it| has_forgotten(it) || !runs(it)).count() >= 2;
         let may_be_cut_off = self.broken > 0 || now < self.unsettled_until;
-        world.is_beyond_limit |=
-            inside < 2 && has_forgotten && !members.is_empty() && may_be_cut_off;
+        world.is_beyond_limit |= may_found && !members.is_empty() && may_be_cut_off;
         if members.iter().any(|it| world[*it].is_oldest()) {
             self.had_oldest = now;
         }

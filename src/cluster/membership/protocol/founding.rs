@@ -172,6 +172,7 @@ impl Membership {
             backs,
             lowest,
             past: self.past(),
+            last_votes: self.inheritance.last_votes(),
         })
     }
 
@@ -324,9 +325,10 @@ impl Membership {
             return Err(Obstacle::Seeds(1 + seeds.len(), all, unknown));
         }
         former_cluster?;
-        // A seed whose former cluster may run counts like a vacant one.
         let waiting = Vec::from_iter(seeds.extract_if(.., |it| !it.past.counts_for_founding()));
-        if seeds.len() < all / 2 && !unknown.is_empty() {
+        // A seed that waits is not silent, so it keeps no vacant one from counting.
+        let vacant = if unknown.is_empty() { census.vacant + census.unregistered } else { 0 };
+        if seeds.len() + vacant < all / 2 {
             let why = "it remembers a cluster that may still run";
             unknown.extend(waiting.iter().map(|it| (it.record.address.clone(), why.to_owned())));
             return Err(Obstacle::Seeds(1 + seeds.len(), all, unknown));

@@ -50,6 +50,9 @@ impl Membership {
             Stage::Left { .. } | Stage::Removed { .. } => Removal::Left,
             _ => removal,
         };
+        if matches!(removal, Removal::Downed | Removal::LeaseExpired) && self.is_cut_off(now) {
+            self.remember_cluster();
+        }
         // An outsider may have been admitted without knowing it.
         if let Some(view) = self.view.as_deref() {
             let farewell = Farewell {

@@ -3,26 +3,29 @@
 //! Founding takes a majority of the seeds, and staying a majority of the voters. The two may be on different sides of a partition. So a
 //! joiner with a memory counts towards founding only once its former cluster has ended.
 //!
-//! A cluster has ended if the voters that may still run are no winning set. A voter has ended if a joiner has its address. But it may
-//! first have helped to choose a view with other voters. So a joiner counts only those that remember no later vote than it does itself.
-//! The one with the latest vote can count them all, and the others take its word.
+//! A cluster has ended if the voters that may still run are no winning set. A voter's memory proves that it has ended. But it may first
+//! have helped to choose a view with other voters. So a joiner counts only the memories with no later vote than its own. The one with the
+//! latest vote can count them all, and the others take its word.
+//!
+//! A voter that has ended without a memory may have voted for anything. Such voters count only if no other one may still run.
 
 use atomr_cluster::{Member as AtomrMember, MemberStatus};
 use serde::{Deserialize, Serialize};
 
 use super::acceptor::Ballot;
 use super::founding::Census;
-use super::message::Past;
+use super::message::{LastVote, Past};
 use super::obstacle::Obstacle;
 use super::quorum::Verdict;
 use super::view::{Position, View};
-use super::{Membership, Time};
+use super::{Membership, ProcessId, Time};
 use crate::cluster::entities::term::Term;
 use crate::wire::address::Address;
 
 /// Stored data. The names of its fields are in the file, and so are those of the types in it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Memory {
+    process: ProcessId,
     /// Of the process's last view.
     position: Position,
     term: Term,
@@ -37,16 +40,19 @@ struct Accepted {
     voters: Vec<Voter>,
 }
 
-/// What a strategy needs to know about a voter, besides its rank.
+/// A list of them is in the order of their ranks.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 struct Voter {
+    id: ProcessId,
     address: Address,
     roles: Vec<String>,
 }
 
 fn voters_of(view: &View) -> Vec<Voter> {
     let records = view.ranked_voters().into_iter().map(|member| &member.record);
-    records.map(|it| Voter { address: it.address.clone(), roles: it.roles.clone() }).collect()
+    records
+        .map(|it| Voter { id: it.id, address: it.address.clone(), roles: it.roles.clone() })
+        .collect()
 }
 
 impl Memory {
@@ -57,30 +63,47 @@ impl Memory {
         present.into_iter().chain(self.accepted.as_ref().map(|it| &it.voters)).map(Vec::as_slice)
     }
 
-    fn ballot(&self) -> Option<Ballot> {
-        self.accepted.as_ref().map(|it| it.ballot)
-    }
-
-    /// Whether a joiner with this `past` may know of a view that this memory lacks.
-    fn is_behind(&self, past: Past) -> bool {
-        match past {
-            Past::CutOff { position, accepted } if position.cluster == self.position.cluster => {
-                (position.number, accepted) > (self.position.number, self.ballot())
-            }
-            Past::Nothing | Past::CutOff { .. } | Past::Ended { .. } => false,
-            Past::Unknown => true,
-        }
+    fn last_vote(&self) -> LastVote {
+        let accepted = self.accepted.as_ref().map(|it| it.ballot);
+        LastVote { process: self.process, position: self.position, accepted }
     }
 }
 
-/// What a process has found of its predecessor's memory.
+impl LastVote {
+    /// In the same cluster.
+    fn is_later_than(&self, other: &Self) -> bool {
+        self.position.cluster == other.position.cluster
+            && (self.position.number, self.accepted) > (other.position.number, other.accepted)
+    }
+}
+
+/// The memories that a process has found when it started.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) enum Inheritance {
-    #[default]
-    Nothing,
-    Memory(Memory),
-    /// Says which file cannot be read, and why.
-    Damaged(String),
+pub(crate) struct Inheritance {
+    /// From its own address. The error says which file cannot be read, and why.
+    pub(crate) own: Option<Result<Memory, String>>,
+    /// From other addresses of its host. One may be its predecessor's, if it has got a new port or IP address.
+    pub(crate) others: Vec<Memory>,
+}
+
+impl Inheritance {
+    fn memory(&self) -> Option<&Memory> {
+        self.own.as_ref()?.as_ref().ok()
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Memory> {
+        self.memory().into_iter().chain(&self.others)
+    }
+
+    pub(super) fn last_votes(&self) -> Vec<LastVote> {
+        self.all().map(Memory::last_vote).collect()
+    }
+
+    /// The greatest term of another cluster than that of `view`.
+    pub(super) fn rival_term(&self, view: &View) -> Term {
+        let rivals = self.all().filter(|memory| memory.position.cluster != view.cluster);
+        rivals.map(|memory| memory.term.if_plausible()).max().unwrap_or_default()
+    }
 }
 
 impl Past {
@@ -95,6 +118,7 @@ impl Membership {
         let Some(view) = self.view.as_deref() else { return };
         let proposal = self.acceptor.accepted.as_ref();
         self.legacy = Some(Memory {
+            process: self.own.id,
             position: view.position(),
             term: proposal.map_or(view.term, |it| it.view.term),
             voters: voters_of(view),
@@ -103,53 +127,60 @@ impl Membership {
         });
     }
 
-    /// The term of the remembered cluster, unless that is the one of `view`.
-    pub(super) fn remembered_rival_term(&self, view: &View) -> Option<Term> {
-        let Inheritance::Memory(memory) = &self.inheritance else { return None };
-        (memory.position.cluster != view.cluster).then_some(memory.term.if_plausible())
+    /// Whether the voters that neither respond nor are known to have ended may go on without this member.
+    pub(super) fn is_cut_off(&self, now: Time) -> bool {
+        let is_silent = |id| {
+            let contact = &self.contacts[&id];
+            id != self.own.id && contact.end.is_none() && !contact.responds(now, self.own.lease)
+        };
+        self.is_in_view() && self.voters.weigh(is_silent) != Verdict::Loses
     }
 
     /// The other voters that this process remembers.
     pub(crate) fn former_voters(&self) -> Vec<Address> {
-        let Inheritance::Memory(memory) = &self.inheritance else { return Vec::new() };
-        let addresses = memory.electorates().flatten().map(|voter| &voter.address);
-        addresses.filter(|address| **address != self.own.address).cloned().collect()
+        let voters = self.inheritance.memory().into_iter().flat_map(Memory::electorates).flatten();
+        voters.map(|voter| voter.address.clone()).filter(|it| *it != self.own.address).collect()
     }
 
     pub(super) fn past(&self) -> Past {
-        match &self.inheritance {
-            Inheritance::Nothing => Past::Nothing,
-            Inheritance::Memory(memory) if self.search.has_former_cluster_ended => {
+        match &self.inheritance.own {
+            None => Past::Nothing,
+            Some(Ok(memory)) if self.search.has_former_cluster_ended => {
                 Past::Ended { cluster: memory.position.cluster }
             }
-            Inheritance::Memory(memory) => {
-                Past::CutOff { position: memory.position, accepted: memory.ballot() }
-            }
-            Inheritance::Damaged(_) => Past::Unknown,
+            Some(_) => Past::CutOff,
         }
     }
 
     /// Fails while the former cluster of this joiner may run.
     pub(super) fn check_former_cluster(&self, now: Time, census: &Census) -> Result<(), Obstacle> {
-        let memory = match &self.inheritance {
-            Inheritance::Memory(memory) if !self.search.has_former_cluster_ended => memory,
-            Inheritance::Nothing | Inheritance::Memory(_) => return Ok(()),
-            Inheritance::Damaged(why) => return Err(Obstacle::DamagedMemory(why.clone())),
+        let memory = match &self.inheritance.own {
+            Some(Ok(memory)) if !self.search.has_former_cluster_ended => memory,
+            Some(Err(why)) => return Err(Obstacle::DamagedMemory(why.clone())),
+            _ => return Ok(()),
         };
         let ended = Past::Ended { cluster: memory.position.cluster };
         if self.search.joiners(now).any(|joiner| joiner.past == ended) {
             return Ok(());
         }
-        let may_run = |voter: &Voter| {
+        let mut votes = self.inheritance.last_votes();
+        votes.extend(self.search.joiners(now).flat_map(|joiner| &joiner.last_votes));
+        let own = memory.last_vote();
+        let is_counted = |voter: &Voter| {
+            votes.iter().any(|it| it.process == voter.id && !it.is_later_than(&own))
+        };
+        // Whoever has the memory of a later vote decides.
+        let knows_more = |voter: &Voter| {
             let successor = self.search.joiner_at(now, &voter.address);
-            voter.address != self.own.address
-                && successor.is_none_or(|it| memory.is_behind(it.past))
+            successor.is_some_and(|it| it.last_votes.iter().any(|vote| vote.is_later_than(&own)))
+        };
+        let is_gone = |voter: &Voter| {
+            census.vacant_voters.contains(&voter.address)
+                || (self.search.joiner_at(now, &voter.address).is_some() && !knows_more(voter))
         };
         for voters in memory.electorates() {
-            let missed = Vec::from_iter(voters.iter().filter(|voter| may_run(voter)));
-            // A vacant voter cannot say what it remembers. So it counts only if no voter is silent.
-            let are_vacant = missed.iter().all(|it| census.vacant_voters.contains(&it.address));
-            if !are_vacant && self.may_win(voters, may_run) {
+            let missed = Vec::from_iter(voters.iter().filter(|it| !is_counted(it) && !is_gone(it)));
+            if !missed.is_empty() && self.may_win(voters, |voter| !is_counted(voter)) {
                 let addresses = missed.into_iter().map(|voter| voter.address.clone());
                 return Err(Obstacle::FormerCluster(addresses.collect()));
             }

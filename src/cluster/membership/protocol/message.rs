@@ -134,20 +134,30 @@ pub(super) struct Joiner {
     /// The lowest seed that it hears. Seekers with different DNS answers meet there.
     pub(super) lowest: Option<Address>,
     pub(super) past: Past,
+    /// Of each memory that it has found on its host.
+    pub(super) last_votes: Vec<LastVote>,
 }
 
 /// What a joiner remembers of the cluster of its previous process.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) enum Past {
-    #[default]
     Nothing,
-    /// The cluster may still run. The process had this view, and had accepted a successor with this ballot.
-    CutOff { position: Position, accepted: Option<Ballot> },
+    /// The cluster may still run.
+    CutOff,
     /// The cluster of this founder has ended.
-    Ended { cluster: ProcessId },
-    /// Its memory is damaged.
+    Ended {
+        cluster: ProcessId,
+    },
     #[serde(other)]
     Unknown,
+}
+
+/// Says that a process has ended in this view, and had accepted a successor with this ballot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct LastVote {
+    pub(super) process: ProcessId,
+    pub(super) position: Position,
+    pub(super) accepted: Option<Ballot>,
 }
 
 /// A step towards the view after that of the message's position.

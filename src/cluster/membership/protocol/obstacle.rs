@@ -18,7 +18,7 @@ pub(crate) enum Obstacle {
     NoSeed(BTreeMap<Address, String>),
     /// So many seeds are joiners, of so many. Nothing is known about these.
     Seeds(usize, usize, BTreeMap<Address, String>),
-    /// These voters of the remembered cluster may still run, and would be a winning set.
+    /// These voters of the remembered cluster may still run.
     FormerCluster(Vec<Address>),
     /// Says which file cannot be read, and why.
     DamagedMemory(String),

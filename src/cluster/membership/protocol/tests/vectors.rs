@@ -31,7 +31,12 @@ fn specification_has_each_message() {
         is_ready: false,
         backs: None,
         lowest: None,
-        past: Past::CutOff { position: view.position(), accepted: Some(ballot) },
+        past: Past::CutOff,
+        last_votes: vec![LastVote {
+            process: other,
+            position: view.position(),
+            accepted: Some(ballot),
+        }],
     };
     let report = Report {
         supports: true,
