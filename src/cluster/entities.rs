@@ -6,7 +6,7 @@
 //! * `entity` is what an application implements, and `reference` what it sends with. `naming` makes an entity's path.
 //! * On the sending side, each entity has a `route`, with a `link` to its owner and the messages that are `held`. The `router` has all routes.
 //! * On the owner, each entity has a `slot` with a `delivery` for each message, and a task that runs its `life`. The `host` has all slots.
-//!   Its `claims` say which entities may still run elsewhere.
+//!   Its `claims` say which entities may still run elsewhere, and the `term` gives each instance its fencing number.
 
 mod claims;
 mod delivery;

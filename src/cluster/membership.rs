@@ -2,6 +2,7 @@
 //!
 //! * The `builder` starts it.
 //! * `protocol` is the state machine. It gets the time from `clock` and the state of the seeds from `census`.
+//! * The `memory_file` in the `state_folder` tells the next process of its former cluster.
 //! * The `exchange` sends its messages as the `content` of a gossip topic. Those from the `inbox` count only after `admission`.
 //!   `foreign` finds the nodes that speak another protocol.
 //! * An `operator` gets a `report`, and `operator_client` is that end.

@@ -6,6 +6,7 @@
 //! * `bidi` opens a bidirectional stream, which then carries a `call`, a `batch` or `items`. Each request or response
 //!   is a `message`.
 //! * `codec` is bincode, `typed` is the envelope of a typed payload, and `context` has the values of a request.
+//!   `cbor` has the numbers of CBOR's items.
 //! * `flow` is the flow stream, `parts` are the datagrams of a large packet, and `tcp` frames packets for TCP.
 
 pub(crate) mod address;
