@@ -182,7 +182,7 @@ fn the_pure_modules_know_no_clock_and_no_runtime() {
         "cluster/membership/protocol/message.rs",
         "cluster/membership/protocol/planning.rs",
         "cluster/membership/protocol/quorum.rs",
-        "cluster/membership/protocol/rivalry.rs",
+        "cluster/membership/protocol/split_brain.rs",
         "cluster/membership/protocol/view.rs",
         "wire/address.rs",
         "typed/balancer.rs",

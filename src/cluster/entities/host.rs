@@ -222,8 +222,8 @@ impl Host {
             state.started_in_term = 0;
             state.may_be_refused = false;
         }
-        if placement.rival_term != before.rival_term {
-            let greatest = placement.rival_term.fence(MAX_INSTANCES);
+        if placement.other_term != before.other_term {
+            let greatest = placement.other_term.fence(MAX_INSTANCES);
             for slot in sorted(state.slots.values()) {
                 slot.replace_up_to(greatest);
             }

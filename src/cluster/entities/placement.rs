@@ -68,7 +68,7 @@ pub(crate) struct Placement {
     /// Of the instances that start now.
     pub(crate) term: Term,
     /// Up to this one, another cluster may have had greater fencing numbers.
-    pub(crate) rival_term: Term,
+    pub(crate) other_term: Term,
     /// The members among which the keys of each kind are spread.
     pub(crate) owners: BTreeMap<KindId, Vec<Participant>>,
     pub(crate) members: Vec<Participant>,

@@ -2,7 +2,7 @@
 //!
 //! The members agree on a sequence of numbered [`View`]s. Each view is chosen by the voters of the one before.
 //!
-//! * `founding` finds a cluster, or makes its view 0. `memory` keeps it from making a second one, and `rivalry` ends one of two.
+//! * `founding` finds a cluster, or makes its view 0. `memory` keeps it from making a second one, and `split_brain` ends one of two.
 //! * `heartbeats` renews this member's lease, and measures the silence of the others. It keeps a `contact` for each.
 //! * `planning` says what the next view should be, `quorum` who may choose it, and `consensus` runs Paxos to choose it,
 //!   in which each voter is an `acceptor`.
@@ -44,7 +44,7 @@ mod message;
 mod obstacle;
 mod planning;
 mod quorum;
-mod rivalry;
+mod split_brain;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -61,7 +61,7 @@ use message::Body;
 pub(super) use message::Message;
 pub(super) use obstacle::{JOIN_REQUEST, Obstacle};
 pub(super) use quorum::{KeepMajorityOrOldest, Voters};
-use rivalry::Surrender;
+use split_brain::Surrender;
 pub(super) use view::{Member, Record, View};
 use view::{Offer, Position};
 
@@ -288,7 +288,7 @@ impl Membership {
             // Nothing that it has noted as an outsider says how long a member has been silent.
             self.contacts.clear();
             self.search.note_cluster(now);
-            self.offer.rival_term = self.inheritance.rival_term(&view);
+            self.offer.other_term = self.inheritance.other_term(&view);
         }
         tracing::debug!(
             view = view.number,

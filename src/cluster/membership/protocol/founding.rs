@@ -226,7 +226,7 @@ impl Membership {
             Standing::Member(report)
                 if self.is_in_view() && !self.shares_cluster(sender.position) =>
             {
-                self.on_ack_of_rival(now, sender, &report);
+                self.on_ack_of_other_cluster(now, sender, &report);
             }
             _ => {}
         }

@@ -61,7 +61,7 @@ impl Membership {
 
     pub(super) fn on_ping(&mut self, now: Time, sender: Sender<'_>, ping: Ping) {
         let Ping { sent, intent, condemned, offer, yielded_term } = ping;
-        let is_of_rival = self.is_in_view() && !self.shares_cluster(sender.position);
+        let is_of_other_cluster = self.is_in_view() && !self.shares_cluster(sender.position);
         if self.is_in_view() && self.is_from_member(sender) {
             self.on_ping_of_member(now, sender.id, &intent);
             for member in condemned {
@@ -70,7 +70,7 @@ impl Membership {
         } else {
             self.on_ping_of_stranger(now, sender, intent);
         }
-        if let Some(term) = yielded_term.filter(|_| is_of_rival) {
+        if let Some(term) = yielded_term.filter(|_| is_of_other_cluster) {
             self.adopt_term(now, term);
         }
         let standing = match self.stage {
@@ -82,7 +82,11 @@ impl Membership {
                 awaits_view: self.acceptor.promised.is_some(),
                 reach: self.reach(now),
                 silences: self.silences(now),
-                rival_term: self.view.as_ref().filter(|_| is_of_rival).map(|it| it.rival_term),
+                other_term: self
+                    .view
+                    .as_ref()
+                    .filter(|_| is_of_other_cluster)
+                    .map(|it| it.other_term),
             }),
         };
         self.send(vec![sender.address.clone()], Body::Ack(Ack { to: sender.id, sent, standing }));

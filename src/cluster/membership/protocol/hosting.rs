@@ -121,7 +121,7 @@ impl Membership {
         Some(Placement {
             epoch: view.epoch,
             term: view.term,
-            rival_term: view.rival_term,
+            other_term: view.other_term,
             owners: view.owners().into_iter().map(participants).collect(),
             members: view.members.iter().map(participant).collect(),
             hosts: view.hosts().map(|member| member.record.id).collect(),

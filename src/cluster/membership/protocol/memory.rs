@@ -100,9 +100,9 @@ impl Inheritance {
     }
 
     /// The greatest term of another cluster than that of `view`.
-    pub(super) fn rival_term(&self, view: &View) -> Term {
-        let rivals = self.all().filter(|memory| memory.position.cluster != view.cluster);
-        rivals.map(|memory| memory.term.if_plausible()).max().unwrap_or_default()
+    pub(super) fn other_term(&self, view: &View) -> Term {
+        let of_other_clusters = self.all().filter(|memory| memory.position.cluster != view.cluster);
+        of_other_clusters.map(|memory| memory.term.if_plausible()).max().unwrap_or_default()
     }
 }
 

@@ -120,7 +120,7 @@ pub(super) struct Report {
     pub(super) silences: Silences,
     /// That of the sender's view, for a receiver in another cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) rival_term: Option<Term>,
+    pub(super) other_term: Option<Term>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]

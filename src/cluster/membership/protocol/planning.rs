@@ -42,7 +42,7 @@ impl Membership {
             let mut member =
                 Member { is_suspect, silence: silence.unwrap_or_default(), ..member.clone() };
             member.update_hosting(next.number, self.offer_of(id), premises.may_fence);
-            next.rival_term = next.rival_term.max(member.offer.rival_term);
+            next.other_term = next.other_term.max(member.offer.other_term);
             next.members.push(member);
         }
         for (record, asked, number) in self.candidates.values() {
@@ -55,7 +55,7 @@ impl Membership {
             }
         }
         next.epoch += u64::from(!next.has_same_owners(view));
-        next.term = view.term.max(next.rival_term).next();
+        next.term = view.term.max(next.other_term).next();
         next
     }
 }

@@ -30,7 +30,7 @@ pub(super) struct Offer {
     /// If so, it owns only the kinds that no other member hosts.
     pub(super) is_leaving: bool,
     /// The greatest term of another cluster that it has heard of.
-    pub(super) rival_term: Term,
+    pub(super) other_term: Term,
     /// Counts its requests for a view that only has a later term.
     pub(super) renewals: u64,
 }
@@ -40,7 +40,7 @@ impl Offer {
         Self {
             kinds: &self.kinds | &other.kinds,
             is_leaving: self.is_leaving || other.is_leaving,
-            rival_term: self.rival_term.max(other.rival_term),
+            other_term: self.other_term.max(other.other_term),
             renewals: self.renewals.max(other.renewals),
         }
     }
@@ -92,10 +92,10 @@ pub(crate) struct View {
     pub(crate) left: Vec<ProcessId>,
     /// Counts the views in which the owners of entities have changed.
     pub(super) epoch: u64,
-    /// Greater than that of the previous view, and than `rival_term`.
+    /// Greater than that of the previous view, and than `other_term`.
     pub(super) term: Term,
     /// The greatest that any member has offered so far.
-    pub(super) rival_term: Term,
+    pub(super) other_term: Term,
 }
 
 impl View {
@@ -112,7 +112,7 @@ impl View {
             left: Vec::new(),
             epoch: 0,
             term: Term::default(),
-            rival_term: Term::default(),
+            other_term: Term::default(),
         };
         for record in members {
             view.admit(record);

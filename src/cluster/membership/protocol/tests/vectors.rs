@@ -43,7 +43,7 @@ fn specification_has_each_message() {
         awaits_view: false,
         reach: 2,
         silences: silences.clone(),
-        rival_term: None,
+        other_term: None,
     };
     let farewell = Farewell {
         has_left: true,

@@ -25,7 +25,12 @@ pub(super) struct Surrender {
 
 impl Membership {
     /// A member of another cluster has acknowledged a recent ping.
-    pub(super) fn on_ack_of_rival(&mut self, now: Time, sender: Sender<'_>, report: &Report) {
+    pub(super) fn on_ack_of_other_cluster(
+        &mut self,
+        now: Time,
+        sender: Sender<'_>,
+        report: &Report,
+    ) {
         // This cluster counts its unreachable members too, because this process may be the one that is cut off.
         let size = if self.lease_end.is_some() { self.members().len() } else { 0 };
         let rank =
@@ -36,7 +41,7 @@ impl Membership {
             return;
         }
         let before = self.surrender.take();
-        let adopted = before.as_ref().map(|it| it.adopted).max(report.rival_term);
+        let adopted = before.as_ref().map(|it| it.adopted).max(report.other_term);
         self.surrender = Some(Surrender {
             to: sender.address.clone(),
             heard: now,
@@ -87,8 +92,8 @@ impl Membership {
 
     /// Asks for a view whose term is greater than this one of another cluster.
     pub(super) fn adopt_term(&mut self, now: Time, term: Term) {
-        if term.if_plausible() > self.offer.rival_term {
-            self.offer.rival_term = term;
+        if term.if_plausible() > self.offer.other_term {
+            self.offer.other_term = term;
             self.ping_all(now);
             self.propose_open_offers(now);
         }
