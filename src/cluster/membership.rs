@@ -2,7 +2,7 @@
 //!
 //! * The `builder` starts it.
 //! * `protocol` is the state machine. It gets the time from `clock` and the state of the seeds from `census`.
-//! * The `memory_file` in the `state_folder` tells the next process of its former cluster.
+//! * The `memory_file` and the `abstention_file` in the `state_folder` tell the next process of its former cluster.
 //! * The `exchange` sends its messages as the `content` of a gossip topic. Those from the `inbox` count only after `admission`.
 //!   `foreign` finds the nodes that speak another protocol.
 //! * An `operator` gets a `report`, and `operator_client` is that end.
@@ -28,6 +28,7 @@ use crate::transport::ClusterTransport;
 use crate::typed::group::Group;
 use crate::wire::address::Address;
 
+mod abstention_file;
 mod admission;
 mod builder;
 mod census;

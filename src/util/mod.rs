@@ -7,11 +7,13 @@
 //! * `runs` is a set of sequence numbers.
 //! * `backoff` spreads retries.
 //! * `hash` is the same in every build, and so are the numbers of `random`.
+//! * `files` creates files for their owner only.
 //! * `text` escapes and truncates text.
 //! * `logging` serves programs that use `log`.
 
 pub(crate) mod backoff;
 pub(crate) mod byte_semaphore;
+pub(crate) mod files;
 pub(crate) mod hash;
 pub(crate) mod lists;
 pub(crate) mod logging;

@@ -86,12 +86,14 @@ impl Supervisor {
         self.folder.join(format!("host-{host}"))
     }
 
-    fn files_of(&self, host: usize) -> Vec<PathBuf> {
+    /// Those whose names begin with `prefix`.
+    fn files_of(&self, host: usize, prefix: &str) -> Vec<PathBuf> {
         let mut paths = vec![self.folder_of(host)];
         while let Some(folder) = paths.iter().position(|path| path.is_dir()) {
             let entries = std::fs::read_dir(paths.swap_remove(folder)).unwrap();
             paths.extend(entries.map(|entry| entry.unwrap().path()));
         }
+        paths.retain(|path| path.file_name().unwrap().to_string_lossy().starts_with(prefix));
         paths
     }
 
@@ -168,7 +170,13 @@ impl Supervisor {
     fn heal(&mut self) {
         self.hosts.iter().for_each(|host| host.set_firewall(&[]));
         self.until_all_are_members();
-        self.until(|this| (0..this.hosts.len()).all(|host| this.files_of(host).is_empty()));
+        self.until(|this| (0..this.hosts.len()).all(|host| this.has_only_files_in_use(host)));
+    }
+
+    /// A member with a fixed port keeps an abstention file.
+    fn has_only_files_in_use(&self, host: usize) -> bool {
+        let in_use = usize::from(host < self.seeds.split(' ').count());
+        ["", "abstention-"].iter().all(|prefix| self.files_of(host, prefix).len() == in_use)
     }
 }
 
@@ -176,7 +184,7 @@ impl Supervisor {
 fn two_of_three_seeds_wait_for_the_larger_side() {
     let Some(mut supervisor) = Supervisor::new(5, 3, &["HOME"]) else { return };
     supervisor.partition(2);
-    let [file] = &supervisor.files_of(0)[..] else { panic!("one file") };
+    let [file] = &supervisor.files_of(0, "member-")[..] else { panic!("one file") };
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     supervisor.heal();
 }
@@ -185,7 +193,7 @@ fn two_of_three_seeds_wait_for_the_larger_side() {
 fn sole_seed_without_a_home_waits_also_if_its_file_is_damaged() {
     let Some(mut supervisor) = Supervisor::new(3, 1, &["TMPDIR"]) else { return };
     supervisor.partition(1);
-    let file = supervisor.files_of(0).remove(0);
+    let file = supervisor.files_of(0, "member-").remove(0);
     std::fs::write(&file, b"").unwrap();
     supervisor.restart(0);
     sleep(FOUNDING);
@@ -208,9 +216,18 @@ fn last_process_on_a_host_founds_again() {
     let others = ports.map(|port| supervisor.start_at(0, port));
     supervisor.until(|this| this.status(0) == "3 members");
     drop(others);
-    supervisor
-        .until(|this| this.files_of(0).iter().any(|it| it.to_string_lossy().contains("member-")));
-    supervisor.until(|this| this.status(0) == "1 members");
+    supervisor.until(|this| !this.files_of(0, "member-").is_empty());
+    supervisor.until(|this| this.status(0) == "1 members" && this.has_only_files_in_use(0));
+}
+
+#[test]
+fn cluster_comes_back_when_a_host_dies_and_another_member_crashes() {
+    let Some(mut supervisor) = Supervisor::new(3, 3, &["STATE_DIRECTORY"]) else { return };
+    supervisor.until(|this| (0..3).all(|host| this.has_only_files_in_use(host)));
+    supervisor.hosts[0].set_firewall(&["meta l4proto udp drop"]);
+    supervisor.restart(1);
+    supervisor.until(|this| (1..3).all(|host| this.status(host) == "2 members"));
+    supervisor.heal();
 }
 
 #[test]

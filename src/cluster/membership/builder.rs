@@ -9,6 +9,7 @@ use atomr_cluster::{ClusterEventBus, DowningStrategy};
 use atomr_core::actor::ActorSystem;
 use tokio::sync::{mpsc, watch};
 
+use super::abstention_file::AbstentionFile;
 use super::admission::Check;
 use super::clock::Clock;
 use super::errors::StartError;
@@ -18,6 +19,7 @@ use super::listing::Listing;
 use super::memory_file::MemoryFile;
 use super::progress::ProgressCheck;
 use super::protocol::{KeepMajorityOrOldest, Lease, Membership, ProcessId, Record, Voters};
+use super::state_folder::StateFolder;
 use super::task::Driver;
 use super::tenure::Tenure;
 use super::{Cluster, publishing};
@@ -186,11 +188,16 @@ impl ClusterBuilder {
         let of_entities = Arc::clone(&tenure);
         region.start(own.id, move || of_entities.holds(&of_entities.hosts_until));
         let mut membership = Membership::new(tenure.clock.now(), own, Voters::new(strategy));
-        let mut memory_file = MemoryFile::of(node.node());
+        let folder = StateFolder::of(node.node());
+        let abstention_file = AbstentionFile::of(node.node(), folder.clone());
+        let mut memory_file = MemoryFile::of(node.node(), folder);
         membership.inheritance = memory_file.read();
+        membership.inheritance.abstention = abstention_file.read();
         let driver = Driver {
             membership,
             memory_file,
+            abstention_file,
+            held_votes: Vec::new(),
             exchange,
             transport: node.clone(),
             actors: actors.clone(),

@@ -58,7 +58,7 @@ use founding::Search;
 pub(super) use lease::{Lease, RANGE as LEASE_RANGE};
 pub(super) use memory::{Inheritance, Memory};
 use message::Body;
-pub(super) use message::Message;
+pub(super) use message::{Abstention, Message};
 pub(super) use obstacle::{JOIN_REQUEST, Obstacle};
 pub(super) use quorum::{KeepMajorityOrOldest, Voters};
 use split_brain::Surrender;

@@ -7,6 +7,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::Removal;
+use super::abstention_file::AbstentionFile;
 use super::census::CensusTaker;
 use super::clock::unix_time;
 use super::content::Content;
@@ -16,7 +17,7 @@ use super::listing::Listing;
 use super::memory_file::MemoryFile;
 use super::operator::{self, Order, Request};
 use super::progress::ProgressCheck;
-use super::protocol::{Census, Membership, ProcessId, Record, Stage};
+use super::protocol::{Census, Membership, Message, ProcessId, Record, Stage};
 use super::publishing::{Update, log};
 use super::report::word;
 use super::tenure::Tenure;
@@ -29,6 +30,7 @@ use crate::telemetry::stats::{ClusterStats, PeerState};
 use crate::transport::ClusterTransport;
 use crate::transport::seeds::Seeds;
 use crate::util::standby::time::Interval;
+use crate::wire::address::Address;
 
 pub(super) enum Command {
     Leave,
@@ -52,6 +54,9 @@ pub(super) struct Driver {
     pub(super) progress: ProgressCheck,
     pub(super) hosting: Hosting,
     pub(super) memory_file: MemoryFile,
+    pub(super) abstention_file: AbstentionFile,
+    /// The messages that wait for that file, each with its receivers.
+    pub(super) held_votes: Vec<(Vec<Address>, Message)>,
 }
 
 impl Driver {
@@ -74,8 +79,17 @@ impl Driver {
             let mut census = CensusTaker::default();
             let mut ticks = Interval::new(self.membership.own.lease.heartbeat_interval());
             while !self.membership.has_ended() {
-                let Self { membership, exchange, transport, tenure, progress, hosting, .. } =
-                    &mut self;
+                let Self {
+                    membership,
+                    exchange,
+                    transport,
+                    tenure,
+                    progress,
+                    hosting,
+                    abstention_file,
+                    held_votes,
+                    ..
+                } = &mut self;
                 let now = || tenure.clock.now();
                 // The tick comes before the gossip, so that a process that resumes checks its lease first.
                 tokio::select! {
@@ -92,6 +106,8 @@ impl Driver {
                         };
                         membership.wall_clock = Term::at(unix_time(transport.node()));
                         exchange.on_tick();
+                        // Like lost ones, they are repeated.
+                        held_votes.clear();
                         if progress.has_stopped(transport.node(), membership.own.lease) {
                             membership.on_application_stopped(now());
                         }
@@ -118,6 +134,7 @@ impl Driver {
                             hosting.hand_over(now(), membership);
                         }
                     },
+                    () = abstention_file.written() => {}
                     step = hosting.next() => match step {
                         Step::News => hosting.on_news(now(), membership),
                         Step::HandedOver => {
@@ -140,10 +157,34 @@ impl Driver {
                 if std::mem::take(&mut self.membership.has_news) {
                     self.publish();
                 }
-                self.exchange.send(&mut self.membership, &seeds);
+                self.send(&seeds);
             }
+            // Its farewell is a vote too.
+            while !self.transport.node().is_closing() && !self.abstention_file.follow(None) {
+                tokio::select! {
+                    biased;
+                    _ = self.transport.node().closing() => {}
+                    () = self.abstention_file.written() => {}
+                }
+            }
+            self.send(&seeds);
             self.listing.clone()
         }
+    }
+
+    /// Holds the votes back while the abstention file contradicts them.
+    fn send(&mut self, seeds: &Seeds) {
+        let Self { membership, abstention_file, held_votes, .. } = self;
+        // The file stays, as if the process had been killed. So does that of a node that has crashed in a simulation.
+        if self.transport.node().is_closing() {
+            return;
+        }
+        if abstention_file.follow(membership.abstention()) {
+            membership.outbox.splice(..0, held_votes.drain(..));
+        } else {
+            held_votes.extend(membership.outbox.extract_if(.., |(_, message)| message.is_vote()));
+        }
+        self.exchange.send(membership, seeds);
     }
 
     fn on_input(&mut self, input: Input, seeds: &Seeds) {

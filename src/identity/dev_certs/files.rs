@@ -2,7 +2,7 @@
 //! read a key.
 
 use std::ffi::OsStr;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process;
@@ -11,6 +11,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use super::DevCertError;
 use crate::identity::redact;
+use crate::util::files::create_private;
 use crate::util::text::decode_file;
 
 /// The text of a file, or `None` if there is no such file.
@@ -89,16 +90,10 @@ pub(super) fn place_new(temporary: &Path, path: &Path) -> io::Result<()> {
 }
 
 pub(super) fn create(path: &Path, access: Access) -> io::Result<File> {
-    let mut options = OpenOptions::new();
-    options.write(true).create_new(true);
-    #[cfg(unix)]
-    if access == Access::Owner {
-        use std::os::unix::fs::OpenOptionsExt;
-        options.mode(0o600);
+    match access {
+        Access::Everyone => File::create_new(path),
+        Access::Owner => create_private(path),
     }
-    #[cfg(not(unix))]
-    let _ = access;
-    options.open(path)
 }
 
 /// Waits while another process has written the file for `path`, and not placed it yet. The limit is for one that has died.

@@ -100,6 +100,22 @@ fn one_process_without_a_memory_makes_no_second_cluster() {
 }
 
 #[test]
+fn cluster_comes_back_when_a_host_dies_and_another_member_crashes() {
+    repeat("host_dies_and_member_crashes", 12, async |seed| {
+        let mut world = supervised(seed, &[0, 1, 2], 3).await;
+        let [dead, crashed, survivor] = [0, 1, 2].map(|offset| (seed as usize + offset) % 3);
+        world.run(secs(5)).await;
+        world.set_partition(&[dead], &[crashed, survivor], true);
+        world.crash(dead);
+        world.run(secs([0, 2, 10, 15][seed as usize / 3 % 4])).await;
+        world.crash(crashed);
+        world.start(crashed, CLUSTER).await;
+        world.run(secs(25)).await;
+        until_all_are_members(&mut world, 2, secs(30)).await;
+    });
+}
+
+#[test]
 fn seeds_that_are_downed_over_a_one_way_link_wait() {
     repeat("downed_over_a_one_way_link", 2, async |seed| {
         let mut world = supervised(seed, &[0, 1, 2], 5).await;

@@ -280,14 +280,8 @@ impl Run {
         let may_found = SEED_HOSTS.iter().any(has_forgotten)
             && SEED_HOSTS.iter().filter(|it| has_forgotten(it) || !runs(it)).count() >= 2;
         let may_be_cut_off = self.broken > 0 || now < self.unsettled_until;
-        // Seeds that remember wait for a silent voter if most have crashed, because those may have let it go on alone.
-        let remembers = |host: &usize| runs(host) && !has_forgotten(host) && !is_inside(host);
-        let must_wait = may_be_cut_off
-            && SEED_HOSTS.iter().any(remembers)
-            && (0..self.hosts).any(|host| has_forgotten(&host))
-            && 2 * (0..self.hosts).filter(remembers).count() <= self.hosts;
         world.is_beyond_limit |= may_found && !members.is_empty() && may_be_cut_off;
-        if must_wait || members.iter().any(|it| world[*it].is_oldest()) {
+        if members.iter().any(|it| world[*it].is_oldest()) {
             self.had_oldest = now;
         }
         let is_calm = |host: &usize| {

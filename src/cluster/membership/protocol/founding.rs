@@ -173,6 +173,7 @@ impl Membership {
             lowest,
             past: self.past(),
             last_votes: self.inheritance.last_votes(),
+            abstention: self.inheritance.abstention,
         })
     }
 

@@ -7,14 +7,15 @@
 //! have helped to choose a view with other voters. So a joiner counts only the memories with no later vote than its own. The one with the
 //! latest vote can count them all, and the others take its word.
 //!
-//! A voter that has ended without a memory may have voted for anything. Such voters count only if no other one may still run.
+//! A voter that was killed leaves no memory, but an [`Abstention`], which counts in the same way and keeps nobody from founding.
+//! A voter that has left neither may have voted for anything. Such voters count only if no other one may still run.
 
 use atomr_cluster::{Member as AtomrMember, MemberStatus};
 use serde::{Deserialize, Serialize};
 
 use super::acceptor::Ballot;
 use super::founding::Census;
-use super::message::{LastVote, Past};
+use super::message::{Abstention, LastVote, Past};
 use super::obstacle::Obstacle;
 use super::quorum::Verdict;
 use super::view::{Position, View};
@@ -84,6 +85,7 @@ pub(crate) struct Inheritance {
     pub(crate) own: Option<Result<Memory, String>>,
     /// From other addresses of its host. One may be its predecessor's, if it has got a new port or IP address.
     pub(crate) others: Vec<Memory>,
+    pub(crate) abstention: Option<Abstention>,
 }
 
 impl Inheritance {
@@ -127,6 +129,14 @@ impl Membership {
         });
     }
 
+    /// What its successor may claim if this member is killed now.
+    pub(crate) fn abstention(&self) -> Option<Abstention> {
+        let abstains =
+            self.is_in_view() && self.lease_end.is_some() && self.acceptor.promised.is_none();
+        let position = self.position().filter(|_| abstains)?;
+        Some(Abstention { process: self.own.id, position })
+    }
+
     /// Whether the voters that neither respond nor are known to have ended may go on without this member.
     pub(super) fn is_cut_off(&self, now: Time) -> bool {
         let is_silent = |id| {
@@ -165,6 +175,13 @@ impl Membership {
         }
         let mut votes = self.inheritance.last_votes();
         votes.extend(self.search.joiners(now).flat_map(|joiner| &joiner.last_votes));
+        let abstentions = self.search.joiners(now).filter_map(|joiner| joiner.abstention);
+        let abstentions = abstentions.filter(|it| it.position.cluster == memory.position.cluster);
+        votes.extend(abstentions.map(|Abstention { process, position }| LastVote {
+            process,
+            position,
+            accepted: None,
+        }));
         let own = memory.last_vote();
         let is_counted = |voter: &Voter| {
             votes.iter().any(|it| it.process == voter.id && !it.is_later_than(&own))

@@ -28,6 +28,11 @@ impl Message {
         matches!(self.body, Body::Ping(_))
     }
 
+    /// Whether it can help to choose a view, or show one that its sender has chosen.
+    pub(crate) fn is_vote(&self) -> bool {
+        matches!(self.body, Body::Paxos(_) | Body::View(_) | Body::Farewell(_))
+    }
+
     pub(crate) fn is_handover(&self) -> bool {
         matches!(self.body, Body::Handover { .. })
     }
@@ -136,6 +141,15 @@ pub(super) struct Joiner {
     pub(super) past: Past,
     /// Of each memory that it has found on its host.
     pub(super) last_votes: Vec<LastVote>,
+    /// Of its previous process, if that was killed.
+    pub(super) abstention: Option<Abstention>,
+}
+
+/// Says that a process has not voted on any view after this one. It is stored data too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Abstention {
+    pub(super) process: ProcessId,
+    pub(super) position: Position,
 }
 
 /// What a joiner remembers of the cluster of its previous process.

@@ -37,6 +37,7 @@ fn specification_has_each_message() {
             position: view.position(),
             accepted: Some(ballot),
         }],
+        abstention: Some(Abstention { process: other, position: view.position() }),
     };
     let report = Report {
         supports: true,
