@@ -8,12 +8,13 @@
 //! them. The thread steps in for two reasons, and otherwise does nothing:
 //!
 //! * **A covered task has been woken, and nobody polls it.** It waits behind many ready tasks. Or it is in the LIFO slot of a worker that
-//!   computes, from which tokio lets no other worker steal. The thread samples the woken tasks. If two samples find the same one, it
-//!   polls them all, and those that they wake.
+//!   computes, from which tokio lets no other worker steal. The thread samples the woken tasks. If two samples find the same one, and its
+//!   `patience` is over, it polls them all, and those that they wake.
 //! * **tokio's drivers are late,** so that no timer or packet wakes a task. A task on the runtime beats regularly to show that. When a beat is
 //!   overdue, the thread becomes *active* for a while, and takes the place of the drivers. For that, a covered task has to use the timers of
 //!   [`time`], and to try its socket whenever [`should_try_socket`] says so.
 
+mod patience;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,7 @@ use tracing::subscriber::NoSubscriber;
 use super::lists::push_pruning;
 use super::sync::Mutex;
 use super::tasks::start_thread;
+use patience::Patience;
 use task::{Covered, Sample, Task};
 
 const BEAT_INTERVAL: Duration = Duration::from_millis(50);
@@ -223,6 +225,7 @@ fn stand_by(standby: &Weak<Standby>, ended: &mpsc::Receiver<()>) {
     let mut active_until = std::time::Instant::now();
     let mut alert_until = active_until;
     let mut pause = BEAT_INTERVAL;
+    let mut patience = Patience::default();
     while ended.recv_timeout(pause) == Err(mpsc::RecvTimeoutError::Timeout) {
         let Some(standby) = standby.upgrade().filter(|it| !it.beating.is_finished()) else {
             return;
@@ -240,7 +243,7 @@ fn stand_by(standby: &Weak<Standby>, ended: &mpsc::Receiver<()>) {
         let _runtime = standby.runtime.enter();
         standby.set_active(is_active);
 
-        let sample = standby.sample();
+        let sample = patience.judge(standby.sample(), now);
         if sample == Sample::Overdue {
             alert_until = now + ALERT_FOR;
         }
