@@ -18,6 +18,6 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     DOUBLE.serve(&node, |_from, n| async move { n.checked_mul(2).ok_or("too large".into()) })?;
     println!("listening at {}", node.address());
     tokio::signal::ctrl_c().await?;
-    node.shutdown(Duration::from_secs(5)).await;
-    Ok(())
+    let report = node.shutdown(Duration::from_secs(5)).await;
+    if report.is_clean() { Ok(()) } else { Err(format!("work was lost: {report:?}").into()) }
 }

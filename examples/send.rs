@@ -18,6 +18,6 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     GREET.tell(&node, &other, &"Ada".into())?; // on a tell lane
     node.flush(&other).await?; // waits until the tell is handled
     println!("Twice 21 is {}.", DOUBLE.call(&node, &other, &21).await?);
-    node.shutdown(Duration::from_secs(5)).await;
-    Ok(())
+    let report = node.shutdown(Duration::from_secs(5)).await;
+    if report.is_clean() { Ok(()) } else { Err(format!("work was lost: {report:?}").into()) }
 }

@@ -35,6 +35,6 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
         () = ask => {}
         signal = tokio::signal::ctrl_c() => signal?,
     }
-    node.shutdown(Duration::from_secs(10)).await;
-    Ok(())
+    let report = node.shutdown(Duration::from_secs(10)).await;
+    if report.is_clean() { Ok(()) } else { Err(format!("work was lost: {report:?}").into()) }
 }

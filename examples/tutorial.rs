@@ -29,8 +29,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     chat(&node, &swim).await?;
     swim.leave().await;
-    node.shutdown(Duration::from_secs(5)).await;
-    Ok(())
+    let report = node.shutdown(Duration::from_secs(5)).await;
+    if report.is_clean() { Ok(()) } else { Err(format!("work was lost: {report:?}").into()) }
 }
 
 use cluster_quic::{Topic, errors::HandlerExists};

@@ -35,13 +35,13 @@ pub(crate) async fn serve(
     cluster.joined().await?;
     println!("up");
     tokio::select! {
-            removal = cluster.removed() => {
-    // A return would wait for worker threads that may be deadlocked.
-    eprintln!("{removal}");
-    std::process::exit(1);
-    }
-            _ = stop => cluster.leave().await?,
+        removal = cluster.removed() => {
+            // A return would wait for worker threads that may be deadlocked.
+            eprintln!("{removal}");
+            std::process::exit(1);
         }
-    node.shutdown(Duration::from_secs(5)).await;
-    Ok(())
+        _ = stop => cluster.leave().await?,
+    }
+    let report = node.shutdown(Duration::from_secs(5)).await;
+    if report.is_clean() { Ok(()) } else { Err(format!("work was lost: {report:?}").into()) }
 }
