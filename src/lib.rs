@@ -243,7 +243,7 @@ pub mod handles {
 /// The node emits no event, span or log line for a tell that is delivered normally.
 pub mod observability {
     pub use crate::messaging::tell::dead_letters::DeadLetter;
-    pub use crate::telemetry::event::{Carrier, CertificateOf, LostReason};
+    pub use crate::telemetry::event::{Carrier, CertificateOf, Interruption, LostReason};
     pub use crate::telemetry::stats::{
         CallStats, ConnectionInfo, GossipStats, LaneStats, LargePackets, LinkStats, Lost,
         PairStats, PeerState, PeerStats, ReceivedStats, ShutdownReport,

@@ -5,7 +5,7 @@
 //!
 //! * `remote` sends, and `incoming` receives what passes the `checks`.
 //! * `selection` reads the path of an actor.
-//! * `handle` has the references in messages, and `ask` and `asker` the replies.
+//! * `handle` has the references in messages, and `ask`, `reply_to` and `asker` the replies.
 //! * `watch` is the watching side of death watch, and `watchers` the watched side. `monitor` checks the nodes of both.
 //! * `exposure` has the exposed actors. Each is started with an `observer`, through which its `mailbox` learns what it has handled.
 //!   The sender of each message there is a `token`.
@@ -16,6 +16,7 @@ use std::collections::HashSet;
 use std::fmt;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Once, OnceLock, Weak};
+use std::time::Duration;
 
 use atomr_core::actor::{
     Actor, ActorPath, ActorRef, ActorSystem, ActorSystemError, Address as AtomrAddress, Context,
@@ -47,19 +48,21 @@ mod members;
 mod monitor;
 mod observer;
 pub(super) mod remote;
+pub(super) mod reply_to;
 mod selection;
 mod startup;
 mod token;
 mod watch;
 mod watchers;
 
+pub use ask::Ask;
 use ask::Asks;
-pub use ask::{Ask, ReplyTo};
 use asker::Asker;
 use exposure::Exposures;
 pub use handle::{ActorHandle, Watchable};
 use incoming::{Incoming, NoActorMessages};
 use remote::{RemoteActor, is_no_sender, typed};
+pub use reply_to::ReplyTo;
 pub use selection::SelectionError;
 use selection::split;
 use startup::Startup;
@@ -335,7 +338,11 @@ impl RemoteActors {
         {
             return None;
         }
-        Some(self.core.decode(cbor::Sender::SameType, message).map_err(FrameError::Decode))
+        Some(
+            self.core
+                .decode(cbor::Sender::SameType, message, Duration::ZERO)
+                .map_err(FrameError::Decode),
+        )
     }
 
     /// Watches `target`, as `ctx.watch` does for actors of the same node. atomr's own `ctx.watch` does nothing for

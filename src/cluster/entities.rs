@@ -7,26 +7,37 @@
 //! * On the sending side, each entity has a `route`, with a `link` to its owner and the messages that are `held`. The `router` has all routes.
 //! * On the owner, each entity has a `slot` with a `delivery` for each message, and a task that runs its `life`. The `host` has all slots.
 //!   Its `claims` say which entities may still run elsewhere, and the `term` gives each instance its fencing number.
+//! * The `kind` starts an instance, and `serving` runs it. An ask learns from `caller` which entity has made it.
+//! * Under stress, `durations` sheds asks, `retries` brakes failed starts, and `residents` limits the entities' memory. The `hook_timer`
+//!   cancels what hangs, and `interruptions` reports that.
 
+mod caller;
 mod claims;
 mod delivery;
+mod durations;
 mod entity;
 mod held;
+mod hook_timer;
 mod host;
+mod interruptions;
+mod kind;
 mod life;
 mod link;
 mod naming;
 pub(super) mod placement;
 mod reference;
+mod residents;
+mod retries;
 mod route;
 mod router;
+mod serving;
 mod slot;
 pub(crate) mod term;
 
 use std::any::Any;
 use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -35,14 +46,16 @@ use tokio::time::timeout;
 pub(super) use self::claims::Handover;
 pub use self::entity::{Entity, EntityKind, Instance, StartFailure};
 use self::host::Host;
-use self::life::Kind;
+use self::kind::Kind;
 pub use self::naming::EntityError;
 use self::placement::{KindId, Placement, ProcessId};
 pub use self::reference::{Entities, EntityRef};
 use self::router::Router;
 use super::actors::ActorsCore;
+use crate::error::CallError;
 use crate::messaging::sink::{Arrival, RemoteMessageSink, TellSink, Undelivered};
 use crate::node_state::NodeState;
+use crate::telemetry::event::Interruption;
 use crate::telemetry::stats::EntityStats;
 use crate::wire::address::Address;
 use crate::wire::frame::RemoteTellRef;
@@ -57,6 +70,8 @@ pub(crate) struct Region {
     router: Router,
     /// Has a permit when the membership should look at [`kinds`](Self::kinds) and [`handovers`](Self::handovers) again.
     news: Arc<Notify>,
+    /// Why this node is no member any more, if that is not its shutdown.
+    end_cause: OnceLock<String>,
 }
 
 /// How a node declares a kind of entity.
@@ -109,9 +124,10 @@ impl Region {
             this: this.clone(),
             actors: Arc::clone(actors),
             node: Arc::clone(&actors.node),
-            host: Host::default(),
+            host: Host::new(&actors.node),
             router: Router::default(),
             news: Arc::default(),
+            end_cause: OnceLock::new(),
         });
         *slot = Some(Arc::downgrade(&region) as Weak<dyn Any + Send + Sync>);
         region
@@ -141,12 +157,11 @@ impl Region {
     {
         let path = naming::path(&kind.name, "")?;
         if declaration.is_host {
-            let hosted = match declaration.is_singleton {
-                true => Kind::new(Some(path.into()), Duration::MAX, start),
-                false => Kind::new(None, kind.idle_timeout, start),
-            };
-            self.host.declare(&kind.name, hosted)?;
+            let singleton = declaration.is_singleton.then(|| path.into());
+            self.host.declare(&kind.name, Kind::new(&kind, singleton, start))?;
             self.news.notify_one();
+        } else if let Some(role) = kind.role {
+            self.router.roles.lock().insert(KindId::of(&kind.name), role);
         }
         Ok(Entities::new(&self.arc(), kind.name.into()))
     }
@@ -187,15 +202,33 @@ impl Region {
         self.host.changed.notify_waiters();
     }
 
-    /// Aborts all entities. A member that `has_left` goes on sending to the owners that it knows, until they return a message.
-    pub(crate) fn on_membership_ended(&self, has_left: bool) {
+    /// Says why the membership ends. Only the first `cause` counts.
+    pub(crate) fn explain_end(&self, cause: &dyn std::fmt::Display) {
+        if self.node.is_running() {
+            self.end_cause.get_or_init(|| cause.to_string());
+        }
+    }
+
+    /// The error for a message that no owner will ever take.
+    fn why_no_member(&self) -> CallError {
+        match self.end_cause.get() {
+            Some(cause) => CallError::Unavailable(cause.clone()),
+            None if self.node.is_running() => CallError::Unavailable(
+                "this node is leaving, and no other member hosts the kind".into(),
+            ),
+            None => CallError::ShuttingDown,
+        }
+    }
+
+    /// Aborts all entities, for this `cause`. A member that `has_left` goes on sending to the owners that it knows, until they return a message.
+    pub(crate) fn on_membership_ended(&self, has_left: bool, cause: Interruption) {
         let mut last =
             if has_left { Placement::clone(&self.host.placement()) } else { Placement::default() };
         let own = last.own.take();
         for owners in last.owners.values_mut() {
             owners.retain(|owner| Some(owner.process) != own);
         }
-        self.host.end(self);
+        self.host.end(self, cause);
         self.router.on_placement(self, &Arc::new(last), true);
     }
 

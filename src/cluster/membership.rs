@@ -221,8 +221,8 @@ impl Cluster {
     /// Leaves the cluster, which takes one to four heartbeats (seconds by default). The node stops being
     /// [the oldest](Self::is_oldest) at once, and the others remove it at least a heartbeat later. The node itself goes on running.
     ///
-    /// Its [entities](Self::entities) move first, and this waits without a limit for the handlers that they are running. So do not await it
-    /// in an entity. It also waits for up to a lease until this node's own messages to entities are handled.
+    /// Its [entities](Self::entities) move first, and this waits for the handlers that they are running. It cancels those after their kind's
+    /// [`hook_timeout`](crate::atomr::EntityKind::hook_timeout), so do not await it in an entity. It also waits for up to a lease until this node's own messages to entities are handled.
     ///
     /// Cancelling the wait does not stop the leaving.
     ///

@@ -93,12 +93,24 @@ pub enum CallError {
     /// The other side has dropped its end of an [`Upload`](crate::Upload) or a [`Duplex`](crate::Duplex).
     #[error("stream cancelled by peer")]
     Cancelled,
-    /// The deadline had passed before the request was sent, so it was not sent.
-    #[error("deadline exceeded before the request was sent")]
+    /// The deadline had passed before the request was sent, so it was not sent. Or an entity has not handled an ask, because the
+    /// reply would have come too late.
+    #[error("deadline exceeded before the request was sent or handled")]
     Expired,
     /// The [group](crate::group::Group) is empty.
     #[error("the group has no members")]
     NoMembers,
+    /// No entity has taken the message. Holds the cause: its `start` has failed, it has no owner, or this node is no member.
+    #[error("the entity is unavailable: {0}")]
+    Unavailable(String),
+    /// The entity has kept the ask's `ReplyTo`, and has stopped without a reply. Holds why it has stopped.
+    #[error("the entity has stopped without a reply, because {0}")]
+    EntityStopped(String),
+    /// An entity awaits an ask to its own key. The message was not sent.
+    #[error(
+        "an entity awaits an ask to its own key, but it handles one message at a time: tell it, or await the ask in a task"
+    )]
+    AsksItself,
 }
 
 /// The limit behind a [`CallError::TooMany`].
@@ -291,17 +303,19 @@ impl CallError {
             Self::ShuttingDown => "shutting_down",
             Self::TooDeep => "too_deep",
             Self::Unreachable { .. } => "unreachable",
-            Self::Cycle { .. } => "cycle",
+            Self::Cycle { .. } | Self::AsksItself => "cycle",
             Self::Refused(_) => "refused",
             Self::Cancelled => "cancelled",
             Self::NoMembers => "no_members",
+            Self::Unavailable(_) => "unavailable",
+            Self::EntityStopped(_) => "entity_stopped",
         }
     }
 
     /// Whether the peer has certainly not handled the call, so that a retry is safe.
     ///
-    /// A retry may succeed after [`NotConnected`](Self::NotConnected) and [`TooMany`](Self::TooMany). It may also succeed after
-    /// [`NoHandler`](Self::NoHandler) if the peer has just started, and after [`ShuttingDown`](Self::ShuttingDown) if the peer
+    /// A retry may succeed after [`NotConnected`](Self::NotConnected), [`Unavailable`](Self::Unavailable) and [`TooMany`](Self::TooMany).
+    /// It may also succeed after [`NoHandler`](Self::NoHandler) if the peer has just started, and after [`ShuttingDown`](Self::ShuttingDown) if the peer
     /// restarts.
     ///
     /// For the error of a `send` on an open stream, the result refers only to that item, because the stream's handler has
@@ -314,6 +328,7 @@ impl CallError {
                 | Self::ConnectionLost(_)
                 | Self::Decode(_)
                 | Self::Cancelled
+                | Self::EntityStopped(_)
                 | Self::Cycle { .. }
                 | Self::Unreachable { sent: true, .. }
         )

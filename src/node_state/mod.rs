@@ -101,6 +101,8 @@ pub(crate) struct NodeState {
     pub(crate) local_messages: watch::Sender<()>,
     /// How many messages to entities it has given up during its shutdown. They are in no lane.
     pub(crate) lost_messages: AtomicU64,
+    /// How many entities run, or were interrupted while their member was ending.
+    pub(crate) unfinished_entities: AtomicU64,
     /// Whether a handler has finished anything since the membership has last looked.
     has_progressed: AtomicBool,
     started: tokio::time::Instant,
@@ -146,6 +148,7 @@ impl NodeState {
             last_gossip: watch::Sender::default(),
             local_messages: watch::Sender::default(),
             lost_messages: AtomicU64::new(0),
+            unfinished_entities: AtomicU64::new(0),
             has_progressed: AtomicBool::new(false),
             started: tokio::time::Instant::now(),
             generators: AtomicU64::new(0),
@@ -288,6 +291,11 @@ impl NodeState {
     /// Waits until the tasks are told to end, and returns their deadline.
     pub(crate) async fn closing(&self) -> Instant {
         *self.closing.wait().await
+    }
+
+    /// The node does not end while the result lives, so its events are still delivered.
+    pub(crate) fn delay_end(&self) -> impl Send + use<> {
+        self.phase.subscribe()
     }
 
     pub(crate) fn is_closing(&self) -> bool {

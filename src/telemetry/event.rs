@@ -213,6 +213,41 @@ pub enum Event {
         /// The carrier from now on.
         carrier: Carrier,
     },
+    /// Entities on this node were cut short. Unless that was in their `start`, what they had not saved is gone. Several are reported
+    /// together, at most once a second for each kind and cause.
+    #[non_exhaustive]
+    EntitiesInterrupted {
+        /// The name of their kind, or of the singleton.
+        kind: String,
+        /// How many.
+        count: u64,
+        /// Why.
+        cause: Interruption,
+    },
+}
+
+/// Why [entities were cut short](Event::EntitiesInterrupted).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, thiserror::Error)]
+#[non_exhaustive]
+pub enum Interruption {
+    /// Their `start` was cancelled after the kind's `hook_timeout`.
+    #[error("`start` was cancelled after the kind's `hook_timeout`")]
+    StartTimedOut,
+    /// Their member is leaving, and has cancelled their handlers after the kind's `hook_timeout`. They have not run `post_stop`.
+    #[error("the member is leaving, and a handler was cancelled after the kind's `hook_timeout`")]
+    HandlerTimedOut,
+    /// Their `post_stop` was cancelled after the kind's `hook_timeout`.
+    #[error("`post_stop` was cancelled after the kind's `hook_timeout`")]
+    PostStopTimedOut,
+    /// Their `post_stop` or their destructor has panicked.
+    #[error("`post_stop` or the destructor has panicked")]
+    PostStopPanicked,
+    /// Their member has lost its lease, or was downed.
+    #[error("the member has lost its lease before `post_stop` had run")]
+    LeaseLost,
+    /// The deadline of the node's shutdown has passed, or the node has ended without one.
+    #[error("the node has ended before `post_stop` had run")]
+    ShutDown,
 }
 
 /// Whose certificate an event is about.

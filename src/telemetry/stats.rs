@@ -396,17 +396,21 @@ pub struct ShutdownReport {
     /// this node has sent stay in the mailbox, and are reported if the actor stops first. This also counts its messages to entities that
     /// no owner has taken.
     pub interrupted_messages: u64,
+    /// How many entities have not finished their `post_stop` since the member began to leave, or lost its lease.
+    /// [`Event::EntitiesInterrupted`](crate::Event::EntitiesInterrupted) has their kinds and the causes.
+    pub interrupted_entities: u64,
     /// How long the shutdown took.
     pub took: Duration,
 }
 
 impl ShutdownReport {
-    /// Whether the shutdown lost no tell, and interrupted no call, byte stream, finite feed or actor's backlog.
+    /// Whether the shutdown lost no tell, and interrupted no call, byte stream, finite feed, actor's backlog or entity.
     pub fn is_clean(&self) -> bool {
         self.lost.is_empty()
             && self.interrupted_streams == 0
             && self.interrupted_calls == 0
             && self.interrupted_messages == 0
+            && self.interrupted_entities == 0
     }
 }
 

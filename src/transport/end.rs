@@ -116,6 +116,7 @@ impl ClusterTransport {
         report.interrupted_subscriptions = self.0.node.subscriptions.interrupted();
         report.interrupted_messages = self.0.node.local_messages.receiver_count() as u64
             + self.0.node.lost_messages.load(Ordering::Relaxed);
+        report.interrupted_entities = self.0.node.unfinished_entities.load(Ordering::Relaxed);
         for (peer, before) in peers {
             let tells = peer.stats().tells();
             let (calls, streams) = peer.core.limits_in_use().map_or((0, 0), Limits::interrupted);

@@ -172,10 +172,11 @@ pub(crate) fn code_of(error: &CallError) -> Code {
         E::DeadlinePassed | E::Expired => Code::DeadlineExceeded,
         E::ConnectionLost(_) | E::NotConnected(_) | E::Unreachable { .. } => Code::Unavailable,
         E::ShuttingDown | E::Peer(_) | E::NoMembers => Code::Unavailable,
+        E::Unavailable(_) | E::EntityStopped(_) => Code::Unavailable,
         E::TooMany | E::LaneFull(_) | E::TooLarge { .. } => Code::ResourceExhausted,
         E::QuestionRefused(_) => Code::InvalidArgument,
         E::Refused(_) => Code::PermissionDenied,
-        E::Cycle { .. } => Code::Aborted,
+        E::Cycle { .. } | E::AsksItself => Code::Aborted,
         E::Cancelled => Code::Cancelled,
     }
 }

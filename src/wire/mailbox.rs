@@ -13,8 +13,9 @@ const WITHDRAWN: u8 = 1;
 const ASK: u8 = 2;
 const OWNER: u8 = 4;
 const RETURNED: u8 = 8;
+const FROM_START: u8 = 16;
 
-const ASK_BYTES: usize = 24;
+const ASK_BYTES: usize = 32;
 const OWNER_BYTES: usize = 24;
 /// Without the text.
 const RETURNED_BYTES: usize = 11;
@@ -22,6 +23,8 @@ const RETURNED_BYTES: usize = 11;
 const MOVED: u8 = 0;
 const UNDECODABLE: u8 = 1;
 const START_FAILED: u8 = 2;
+const EXPIRED: u8 = 3;
+const NO_MEMORY: u8 = 4;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Header<'a> {
@@ -36,12 +39,23 @@ pub(crate) struct Header<'a> {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct AskHeader {
-    /// When the message was queued for its receiver.
+    /// When the message entered its lane.
     pub(crate) time_left: Duration,
+    /// When the message was encoded.
+    pub(crate) timeout: Duration,
+    /// Whether an entity has asked in its `start`.
+    pub(crate) is_from_start: bool,
     /// This and `deadline` are only for the sender, which needs them again if the message is returned.
     pub(crate) number: u64,
     /// As the sender's uptime.
     pub(crate) deadline: Duration,
+}
+
+impl AskHeader {
+    /// How long the message has waited on its sender's node.
+    pub(crate) fn age(self) -> Duration {
+        self.timeout.saturating_sub(self.time_left)
+    }
 }
 
 /// The process that owns the entity according to the sender, and the epoch of that placement.
@@ -62,6 +76,10 @@ pub(crate) enum Return<'a> {
     },
     Undecodable(&'a str),
     StartFailed(&'a str),
+    /// The reply to this ask would come too late.
+    Expired,
+    /// The owner has no memory for a further entity.
+    NoMemory,
 }
 
 impl<'a> Header<'a> {
@@ -84,6 +102,8 @@ impl<'a> Header<'a> {
         if flags & ASK != 0 {
             header.ask = Some(AskHeader {
                 time_left: Duration::from_micros(fields.try_get_u64().ok()?),
+                timeout: Duration::from_micros(fields.try_get_u64().ok()?),
+                is_from_start: flags & FROM_START != 0,
                 number: fields.try_get_u64().ok()?,
                 deadline: Duration::from_micros(fields.try_get_u64().ok()?),
             });
@@ -105,8 +125,8 @@ impl<'a> Header<'a> {
     pub(crate) fn encode(&self, mut buf: impl BufMut) {
         let mut flags = if self.is_withdrawn { WITHDRAWN } else { 0 };
         let mut len = 0;
-        if self.ask.is_some() {
-            flags |= ASK;
+        if let Some(ask) = self.ask {
+            flags |= if ask.is_from_start { ASK | FROM_START } else { ASK };
             len += ASK_BYTES;
         }
         if self.owner.is_some() {
@@ -122,6 +142,7 @@ impl<'a> Header<'a> {
 
         if let Some(ask) = self.ask {
             buf.put_u64(micros(ask.time_left));
+            buf.put_u64(micros(ask.timeout));
             buf.put_u64(ask.number);
             buf.put_u64(micros(ask.deadline));
         }
@@ -136,14 +157,14 @@ impl<'a> Header<'a> {
     }
 }
 
-fn micros(duration: Duration) -> u64 {
+pub(crate) fn micros(duration: Duration) -> u64 {
     duration.as_micros().try_into().unwrap_or(u64::MAX)
 }
 
 impl<'a> Return<'a> {
     fn text(self) -> &'a str {
         match self {
-            Self::Moved { .. } => "",
+            Self::Moved { .. } | Self::Expired | Self::NoMemory => "",
             Self::Undecodable(text) | Self::StartFailed(text) => text,
         }
     }
@@ -156,6 +177,8 @@ impl<'a> Return<'a> {
         Some(match cause {
             MOVED => Self::Moved { arrival },
             UNDECODABLE => Self::Undecodable(text),
+            EXPIRED => Self::Expired,
+            NO_MEMORY => Self::NoMemory,
             // Whatever cause a later release adds, no instance has taken the message.
             _ => Self::StartFailed(text),
         })
@@ -166,6 +189,8 @@ impl<'a> Return<'a> {
             Self::Moved { arrival } => (MOVED, arrival),
             Self::Undecodable(_) => (UNDECODABLE, 0),
             Self::StartFailed(_) => (START_FAILED, 0),
+            Self::Expired => (EXPIRED, 0),
+            Self::NoMemory => (NO_MEMORY, 0),
         };
         buf.put_u8(cause);
         buf.put_u64(arrival);
@@ -176,11 +201,26 @@ impl<'a> Return<'a> {
 
 /// Marks the message in `frame`, which begins with its length prefix, as withdrawn. It must have a header.
 pub(crate) fn withdraw(frame: &mut [u8]) {
+    let payload = payload_of(frame);
+    debug_assert!(payload.starts_with(&MAGIC));
+    payload[MAGIC.len()] |= WITHDRAWN;
+}
+
+/// Takes the time that the ask in such a `frame` has `waited` from the time that it has left.
+pub(crate) fn note_wait(frame: &mut [u8], waited: Duration) {
+    let payload = payload_of(frame);
+    if let (Some(Header { ask: Some(ask), owner, .. }), _) = Header::split(payload) {
+        let ask = AskHeader { time_left: ask.time_left.saturating_sub(waited), ..ask };
+        Header { ask: Some(ask), owner, ..Header::default() }.encode(payload);
+    }
+}
+
+fn payload_of(frame: &mut [u8]) -> &mut [u8] {
     let body = next_frame(&mut &*frame).expect("this node has encoded it");
     let tell = TellDecoder::default().decode(body).expect("this node has encoded it");
-    debug_assert!(tell.payload.starts_with(&MAGIC));
-    let payload_offset = tell.payload.as_ptr().addr() - frame.as_ptr().addr();
-    frame[payload_offset + MAGIC.len()] |= WITHDRAWN;
+    let offset = tell.payload.as_ptr().addr() - frame.as_ptr().addr();
+    let len = tell.payload.len();
+    &mut frame[offset..][..len]
 }
 
 #[cfg(test)]
@@ -194,6 +234,8 @@ mod tests {
         is_withdrawn: false,
         ask: Some(AskHeader {
             time_left: Duration::from_micros(255),
+            timeout: Duration::from_micros(256),
+            is_from_start: false,
             number: 7,
             deadline: Duration::from_micros(511),
         }),

@@ -2,8 +2,11 @@
 //!
 //! Each case has a process of its own, because it counts all allocations.
 
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
+use atomr_core::actor::ActorSystem;
+use cluster_quic::atomr::{Cluster, Entity, EntityKind, Instance};
 use cluster_quic::errors::Limit;
 use cluster_quic::tonic::Channel;
 use cluster_quic::{ClusterTransport, Config, Duplex, Feed, InProcessNetwork, Method, MethodError};
@@ -51,6 +54,7 @@ in_child! {
     quiet_grpc_streams_are_refused_beyond_the_client_s_total: quiet_grpc_streams,
     four_thousand_unread_feeds_all_arrive: unread_feeds,
     twenty_thousand_idle_subscriptions_open: idle_subscriptions,
+    entities_for_ever_new_keys_stay_within_the_total: many_keys,
     nodes_without_a_total_share_the_default_one: shared_total,
     generated_loads_that_do_not_fit_stay_within_the_total: generated,
 }
@@ -293,6 +297,40 @@ async fn idle_subscriptions() {
     println!("{count} are open, with {} MiB at both ends", ALLOCATED.current_usage() / MIB);
     check_server(star, open).await;
     assert_eq!(count, 20_000);
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "runs in a process of its own"]
+async fn many_keys() {
+    static HANDLED: AtomicU32 = AtomicU32::new(0);
+    struct Empty;
+    impl Entity for Empty {
+        type Msg = ();
+        async fn handle(&mut self, _: &Instance<Self>, (): ()) {
+            HANDLED.fetch_add(1, Relaxed);
+        }
+    }
+    let mut star = star(1);
+    star.client().await;
+    let join = async |node: &ClusterTransport, role| {
+        let system = ActorSystem::create("demo", Default::default()).await.unwrap();
+        let builder = Cluster::builder(&system, node).roles([role]);
+        let cluster = builder.join([star.server.address().to_string()]).unwrap();
+        cluster.joined().await.unwrap();
+        let entities =
+            cluster.entities(EntityKind::new("empty").role("owner"), async |_| Ok(Empty));
+        (cluster, entities.unwrap())
+    };
+    let _owner = join(&star.server, "owner").await;
+    let (sender, entities) = join(&star.last(), "sender").await;
+    entities.get("first").unwrap().tell(());
+    sleep(2 * SECOND).await;
+    for key in 0..300_000 {
+        entities.get(key.to_string()).unwrap().tell_when_ready(()).await.unwrap();
+    }
+    star.last().flush(star.server.address()).await.unwrap();
+    assert_eq!(HANDLED.load(Relaxed), 300_001);
+    check_server(star, (sender, entities)).await;
 }
 
 #[tokio::test]

@@ -1,159 +1,42 @@
-//! Asks: a message carries a [`ReplyTo`], and the reply is a tell to the asking node.
+//! Asks: a message carries a [`ReplyTo`], and its sender waits for the reply.
 
 use std::any::type_name;
 use std::fmt;
-use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::{Buf, BufMut};
+use bytes::Buf;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::sync::oneshot;
-use tokio::time::sleep_until;
+use tokio::time::{Instant, sleep_until};
 
-use super::asker::Asker;
 use super::checks::undecodable;
-use super::handle::{ActorHandle, is_decoding, receiver};
+use super::handle::ActorHandle;
 use super::remote::{RemoteActor, encode_behind};
-use super::{ActorsCore, NO_REPLY, REPLY, REPLY_PATH};
+use super::reply_to::{ENTITY_STOPPED, ReplyTo};
+use super::{ActorsCore, NO_REPLY};
 use crate::error::{AssociationError, CallError};
 use crate::messaging::mailbox::Trace;
 use crate::messaging::sink::Undelivered;
 use crate::payload::cbor::Sender;
-use crate::payload::raw;
-use crate::payload::scratch::Scratch;
 use crate::peer::Peer;
 use crate::util::sync::Mutex;
 use crate::util::tasks::{BoxFuture, after};
 use crate::util::text::{MAX_ERROR_BYTES, escape_truncated};
 use crate::wire::address::Incarnation;
-use crate::wire::frame::{self, RemoteTellRef};
+use crate::wire::frame::RemoteTellRef;
 use crate::wire::mailbox::{AskHeader, Header};
 
 /// The encoded reply, or why none will come.
-type Reply = Result<Vec<u8>, String>;
+type Reply = Result<Vec<u8>, CallError>;
 
 /// The asks of this node that wait for their reply, by their number.
 #[derive(Default)]
 pub(super) struct Asks(Mutex<foldhash::HashMap<u64, oneshot::Sender<Reply>>>);
-
-/// Names an ask. It has the asking process, so that a restarted node takes no reply to its predecessor.
-#[derive(Debug, Serialize, Deserialize)]
-struct AskId {
-    asker: Asker,
-    process: Incarnation,
-    number: u64,
-}
-
-/// The right to reply to an [ask](ActorHandle::ask) with an `R`. It can be kept for later, and forwarded in a message to an actor on
-/// any node. If it is dropped instead, the ask fails at once.
-///
-/// Serializing it counts as forwarding. If the forwarded message is lost, the ask fails only at its deadline, unless the forwarding
-/// node [decodes the dead letter](super::RemoteActors::decode_dead_letter), and then reroutes or drops it.
-#[must_use = "dropping it fails the ask"]
-pub struct ReplyTo<R> {
-    ask: AskId,
-    actors: Arc<ActorsCore>,
-    /// Whether it was used, or encoded for another actor.
-    is_spent: AtomicBool,
-    reply: PhantomData<fn(R)>,
-}
-
-impl<R> ReplyTo<R> {
-    fn new(ask: AskId, actors: Arc<ActorsCore>) -> Self {
-        Self { ask, actors, is_spent: AtomicBool::new(false), reply: PhantomData }
-    }
-
-    /// Sends the reply. Like `ActorRef::tell`, this never waits. A reply that is lost is reported as a lost tell. One that
-    /// comes after its ask has ended is [counted](super::RemoteActors::late_replies) on the asking node.
-    pub fn send(self, reply: R)
-    where
-        R: Serialize,
-    {
-        let asker = || self.actors.remote(self.ask.asker.address(), REPLY_PATH);
-        let mut payload = self.header();
-        let encoded = raw::encode(&reply, &mut payload.0);
-        let tell = to_asker(REPLY, &payload);
-        match encoded.and_then(|()| frame::check_len(tell.encoded_len())) {
-            Ok(_) if *self.ask.asker.address() != self.actors.own && self.queue(&tell) => {}
-            Ok(_) => _ = asker().send(&tell, None),
-            Err(error) => {
-                self.refuse(&format!("the reply cannot be sent: {error}"));
-                asker().report(&to_asker(REPLY, &[]), error.into());
-            }
-        }
-        self.is_spent.store(true, Ordering::Relaxed);
-    }
-
-    /// Begins the payload of a reply.
-    fn header(&self) -> Scratch {
-        let mut header = Scratch::new();
-        header.0.put_u64(self.ask.process.0);
-        header.0.put_u64(self.ask.number);
-        header
-    }
-
-    /// Returns whether the asker's node has taken `tell` into its lane. Reports nothing, and so needs no [`RemoteActor`].
-    fn queue(&self, tell: &RemoteTellRef<'_>) -> bool {
-        let peer = self.actors.transport.peer_or_self(self.ask.asker.address());
-        peer.is_ok_and(|peer| peer.mailboxes().notify(tell).is_ok())
-    }
-
-    /// Tells the asker that no reply will come.
-    fn refuse(&self, reason: &str) {
-        let mut payload = self.header();
-        payload.0.put_slice(reason.as_bytes());
-        let tell = to_asker(NO_REPLY, &payload);
-        // A member could name any number of nodes. If this is not sent, the ask fails at its deadline.
-        if *self.ask.asker.address() == self.actors.own {
-            let _ = self.actors.on_reply(&tell);
-        } else if self
-            .actors
-            .transport
-            .upgrade()
-            .is_some_and(|it| it.has_room_for(self.ask.asker.address()))
-        {
-            self.queue(&tell);
-        }
-    }
-}
-
-fn to_asker<'a>(manifest: &'a str, payload: &'a [u8]) -> RemoteTellRef<'a> {
-    RemoteTellRef { target_path: REPLY_PATH, manifest, payload, sender_path: None }
-}
-
-impl<R> Drop for ReplyTo<R> {
-    fn drop(&mut self) {
-        // serde drops what it has decoded of a variant that does not fit, and tries the next one of an untagged enum.
-        if !*self.is_spent.get_mut() && !is_decoding() {
-            self.refuse("the `ReplyTo` was dropped without a reply");
-        }
-    }
-}
-
-impl<R> fmt::Debug for ReplyTo<R> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ReplyTo({})", self.ask.asker.text())
-    }
-}
-
-impl<R> Serialize for ReplyTo<R> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.is_spent.store(true, Ordering::Relaxed);
-        self.ask.serialize(serializer)
-    }
-}
-
-/// Works only in a message to an actor, in a reply, and in [`decode_dead_letter`](super::RemoteActors::decode_dead_letter).
-impl<'de, R> Deserialize<'de> for ReplyTo<R> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(Self::new(AskId::deserialize(deserializer)?, receiver()?))
-    }
-}
 
 /// The future of [`ActorHandle::ask`] and [`EntityRef::ask`](crate::atomr::EntityRef::ask). Dropping it abandons the reply, but does not
 /// take the message back.
@@ -199,23 +82,22 @@ impl Pending {
 
     pub(crate) fn header(&self, timeout: Duration) -> AskHeader {
         let deadline = self.actors.node.uptime().saturating_add(timeout);
-        AskHeader { time_left: timeout, number: self.number, deadline }
+        AskHeader {
+            time_left: timeout,
+            timeout,
+            is_from_start: false,
+            number: self.number,
+            deadline,
+        }
     }
 
-    pub(crate) fn reply_to<R>(&self) -> ReplyTo<R> {
-        let id = AskId {
-            asker: self.actors.asker.clone(),
-            process: self.actors.node.incarnation,
-            number: self.number,
-        };
-        ReplyTo::new(id, Arc::clone(&self.actors))
+    pub(crate) fn reply_to<R>(&self, deadline: Instant) -> ReplyTo<R> {
+        ReplyTo::of_own_ask(&self.actors, self.number, deadline)
     }
 
     pub(crate) async fn reply<R: DeserializeOwned>(&mut self) -> Result<R, CallError> {
         let Ok(reply) = (&mut self.reply).await else { return std::future::pending().await };
-        self.actors
-            .decode(Sender::SameType, &reply.map_err(CallError::Failed)?)
-            .map_err(CallError::Decode)
+        self.actors.decode(Sender::SameType, &reply?, Duration::ZERO).map_err(CallError::Decode)
     }
 }
 
@@ -257,7 +139,7 @@ impl<M: Serialize + Send + 'static> ActorHandle<M> {
         let deadline = after(timeout);
         let mut pending = Pending::new(&self.actors);
         let header = Header { ask: Some(pending.header(timeout)), ..Header::default() };
-        let message = message(pending.reply_to());
+        let message = message(pending.reply_to(deadline));
         let actor = Arc::clone(&self.actor);
         let trace = Arc::<Trace>::default();
         let manifest = type_name::<M>();
@@ -271,11 +153,7 @@ impl<M: Serialize + Send + 'static> ActorHandle<M> {
             sent?;
             let failure = async {
                 let Some(peer) = &peer else { return std::future::pending().await };
-                tokio::select! {
-                    biased;
-                    error = failure(peer, &trace) => error,
-                    error = removal(peer, removed_before) => error,
-                }
+                loss_at(peer, &trace, removed_before).await
             };
             let mut error = tokio::select! {
                 biased;
@@ -293,6 +171,19 @@ impl<M: Serialize + Send + 'static> ActorHandle<M> {
             }
             Err(error)
         }))
+    }
+}
+
+/// Waits until no reply can come from `peer` to the message of `trace`. `removed_before` is from its presence when that was sent.
+pub(crate) async fn loss_at(
+    peer: &Peer,
+    trace: &Trace,
+    removed_before: Option<Incarnation>,
+) -> CallError {
+    tokio::select! {
+        biased;
+        error = failure(peer, trace) => error,
+        error = removal(peer, removed_before) => error,
     }
 }
 
@@ -341,9 +232,11 @@ impl ActorsCore {
         let is_for_us = Incarnation(process) == self.node.incarnation;
         let ask = if is_for_us { self.asks.0.lock().remove(&number) } else { None };
         if tell.manifest == NO_REPLY {
+            let has_stopped = payload.try_get_u8() == Ok(ENTITY_STOPPED);
             let reason = escape_truncated(&String::from_utf8_lossy(payload), MAX_ERROR_BYTES);
+            let error = if has_stopped { CallError::EntityStopped } else { CallError::Failed };
             if let Some(ask) = ask {
-                let _ = ask.send(Err(reason));
+                let _ = ask.send(Err(error(reason)));
             }
             return Ok(());
         }

@@ -16,6 +16,7 @@ use crate::messaging::sink::{Arrival, Undelivered};
 use crate::payload::cbor;
 use crate::util::sync::{Mutex, RwLock};
 use crate::wire::frame::RemoteTellRef;
+use crate::wire::mailbox::{AskHeader, Header};
 
 /// Tells apart the actors that are exposed at one path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -43,7 +44,6 @@ pub(super) trait Target: Any + Send + Sync {
         actors: &ActorsCore,
         mailbox: &Arc<Mailbox>,
         tell: &RemoteTellRef<'_>,
-        message: &[u8],
         sender: RealSender,
         arrival: Option<Arrival<'_>>,
     ) -> Result<(), Undelivered>;
@@ -57,7 +57,6 @@ impl<M: DeserializeOwned + Send + 'static> Target for ActorRef<M> {
         actors: &ActorsCore,
         mailbox: &Arc<Mailbox>,
         tell: &RemoteTellRef<'_>,
-        message: &[u8],
         sender: RealSender,
         arrival: Option<Arrival<'_>>,
     ) -> Result<(), Undelivered> {
@@ -69,7 +68,9 @@ impl<M: DeserializeOwned + Send + 'static> Target for ActorRef<M> {
         if self.is_terminated() {
             return Err(no_receiver(format!("the actor {} has stopped", tell.target_path)));
         }
-        let message = actors.decode(of_sender, message).map_err(|cause| match of_sender {
+        let (header, message) = Header::split(tell.payload);
+        let age = header.and_then(|header| header.ask).map(AskHeader::age).unwrap_or_default();
+        let message = actors.decode(of_sender, message, age).map_err(|cause| match of_sender {
             cbor::Sender::SameType => undecodable(format!("`{got}` cannot be decoded: {cause}")),
             cbor::Sender::Namesake => undecodable(format!("{}: {cause}", mismatch())),
         })?;

@@ -4,6 +4,7 @@ use std::any::type_name;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
+use std::time::Duration;
 
 use atomr_core::actor::{ActorPath, ActorRef, Sender as AtomrSender};
 use serde::de::{DeserializeOwned, Error};
@@ -23,18 +24,19 @@ use crate::wire::address::{Address, AddressError};
 use crate::wire::frame::FrameError;
 
 tokio::task_local! {
-    /// The node for which a message is being decoded. The handles in the message send through it.
-    static RECEIVER: Arc<ActorsCore>;
+    /// The node for which a message is being decoded, and the age of that message. The handles in it send through that node.
+    static RECEIVER: (Arc<ActorsCore>, Duration);
 }
 
 impl ActorsCore {
-    /// Decodes a message that may hold handles.
+    /// Decodes a message that may hold handles. Its `age` is the time that it is known to have waited since it was encoded.
     pub(crate) fn decode<M: DeserializeOwned>(
         &self,
         sender: Sender,
         payload: &[u8],
+        age: Duration,
     ) -> Result<M, String> {
-        RECEIVER.sync_scope(self.arc(), || raw::decode_from(sender, payload))
+        RECEIVER.sync_scope((self.arc(), age), || raw::decode_from(sender, payload))
     }
 }
 
@@ -43,10 +45,15 @@ pub(super) fn is_decoding() -> bool {
     RECEIVER.try_with(|_| ()).is_ok()
 }
 
+/// That of the message which this thread is decoding.
+pub(super) fn age_of_message() -> Duration {
+    RECEIVER.try_with(|(_, age)| *age).unwrap_or_default()
+}
+
 /// The node for which a handle is being decoded.
 pub(crate) fn receiver<E: Error>() -> Result<Arc<ActorsCore>, E> {
     let outside = "an `ActorHandle`, `EntityRef` or `ReplyTo` can only be in a message to an actor, or in its reply";
-    RECEIVER.try_with(Arc::clone).map_err(|_| E::custom(outside))
+    RECEIVER.try_with(|(actors, _)| Arc::clone(actors)).map_err(|_| E::custom(outside))
 }
 
 /// A typed reference to an actor on any node; made by [`handle_at`](super::RemoteActors::handle_at) or

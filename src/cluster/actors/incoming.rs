@@ -114,7 +114,7 @@ impl ActorsCore {
                 }
                 let sender =
                     sender.map_or(RealSender::None, |sender| self.sender(from, sender, &exposed));
-                exposed.actor.deliver(self, &exposed.mailbox, &tell, message, sender, arrival)?;
+                exposed.actor.deliver(self, &exposed.mailbox, &tell, sender, arrival)?;
             }
             (_, _, None) => match others.zip(arrival) {
                 Some((others, arrival)) => others.deliver_or_return(arrival, tell)?,

@@ -142,8 +142,9 @@ impl Claims {
             return false;
         }
         let is_outweighed = |past: &u64| key.weight(*past) <= key.weight(owner.hash);
-        let has_kept =
-            self.past_owners.get(&key.kind).is_some_and(|past| past.iter().all(is_outweighed));
+        // Weights say nothing about where a singleton has run.
+        let has_kept = !key.is_singleton
+            && self.past_owners.get(&key.kind).is_some_and(|past| past.iter().all(is_outweighed));
         has_kept || self.all_hosts_have_said(placement, |running| running.covers(digest))
     }
 

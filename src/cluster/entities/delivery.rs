@@ -2,6 +2,9 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::Region;
 use super::naming::PATH_PREFIX;
@@ -38,7 +41,8 @@ pub(super) struct Delivery {
     owner: OwnerHeader,
     ask: Option<AskHeader>,
     /// Counts the messages that have arrived at this node. A late one returns before those in a mailbox, so its sender sorts them by this.
-    arrival: u64,
+    pub(super) arrival: u64,
+    arrived: Instant,
     pub(super) manifest: Cow<'static, str>,
     pub(super) message: Vec<u8>,
     /// What it takes of its sender's window, and of this node's memory.
@@ -64,11 +68,32 @@ impl Delivery {
             owner: envelope.owner,
             ask: envelope.header.ask,
             arrival: number,
+            arrived: Instant::now(),
             manifest,
             message: envelope.message.into(),
             bytes,
             deferral: arrival.defer(bytes),
         }
+    }
+
+    pub(super) fn is_from_start(&self) -> bool {
+        self.ask.is_some_and(|ask| ask.is_from_start)
+    }
+
+    /// `None` for a tell, which never expires.
+    pub(super) fn time_left(&self) -> Option<Duration> {
+        Some(self.ask?.time_left.saturating_sub(self.arrived.elapsed()))
+    }
+
+    /// How long it is known to have waited since it was encoded.
+    pub(super) fn age(&self, now: Instant) -> Duration {
+        (now - self.arrived).saturating_add(self.ask.map(AskHeader::age).unwrap_or_default())
+    }
+
+    /// To its sender.
+    pub(super) fn round_trip(&self, region: &Region) -> Duration {
+        let sender = region.actors.transport.peer_or_self(&self.from);
+        sender.map(|sender| sender.mailboxes().round_trip()).unwrap_or_default()
     }
 }
 

@@ -17,6 +17,9 @@ use super::slot::Slot;
 /// As in Akka.
 const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_mins(2);
 
+/// As in Orleans.
+const DEFAULT_HOOK_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Why an entity could not start. Any error converts into it with `?`.
 pub type StartFailure = Box<dyn std::error::Error + Send + Sync>;
 
@@ -28,8 +31,11 @@ pub trait Entity: Sized + Send + 'static {
     /// Its messages, which may hold a [`ReplyTo`](crate::atomr::ReplyTo), an [`EntityRef`] or an [`ActorHandle`](crate::atomr::ActorHandle).
     type Msg: Serialize + DeserializeOwned + Send + 'static;
 
-    /// Handles one message at a time. If the member loses its entities to others, or its shutdown's deadline passes, this is cancelled
-    /// at an `.await`. After that, or after a panic, the message is reported as possibly handled.
+    /// Handles one message at a time. An ask whose reply would come too late is skipped, and reported as unhandled.
+    ///
+    /// Only the end of its own member cancels this, at an `.await`: the member loses its entities to others, its shutdown's deadline passes,
+    /// or it leaves and has waited for the [`hook_timeout`](EntityKind::hook_timeout). After that, or after a panic, the message is reported
+    /// as possibly handled. A long handler should watch [`Instance::stop_requested`].
     fn handle(
         &mut self,
         instance: &Instance<Self>,
@@ -38,7 +44,8 @@ pub trait Entity: Sized + Send + 'static {
 
     /// Runs before the entity moves, and when it is idle or has [stopped itself](Instance::stop). The next instance starts after it.
     ///
-    /// It does not run after a panic, a crash or the loss of the lease. So save what must not be lost in [`handle`](Self::handle).
+    /// It does not run after a panic, a crash or the loss of the lease. So save what must not be lost in [`handle`](Self::handle). It is
+    /// cancelled after the [`hook_timeout`](EntityKind::hook_timeout).
     fn post_stop(&mut self, instance: &Instance<Self>) -> impl Future<Output = ()> + Send {
         let _ = instance;
         async {}
@@ -86,6 +93,13 @@ impl<E> Instance<E> {
         self.slot.stop(self.fence);
     }
 
+    /// Waits until this instance is asked to stop, or has ended. Its key is moving, its member is leaving, or it was idle or has called
+    /// [`stop`](Self::stop). The key's next instance waits for the present handler, so a long one should save its work and return. Cancel-safe.
+    #[doc(alias("cancelled", "cancellation_token", "deactivation"))]
+    pub async fn stop_requested(&self) {
+        self.slot.stop_requested(self.fence).await;
+    }
+
     /// A reference to this entity, which also reaches its later instances.
     pub fn self_ref(&self) -> EntityRef<E::Msg>
     where
@@ -117,12 +131,18 @@ pub struct EntityKind {
     pub(super) name: String,
     pub(crate) role: Option<String>,
     pub(super) idle_timeout: Duration,
+    pub(super) hook_timeout: Duration,
 }
 
 impl EntityKind {
     /// The name is the same on all members. It has up to 128 bytes, and no slash.
     pub fn new(name: impl Into<String>) -> Self {
-        Self { name: name.into(), role: None, idle_timeout: DEFAULT_IDLE_TIMEOUT }
+        Self {
+            name: name.into(),
+            role: None,
+            idle_timeout: DEFAULT_IDLE_TIMEOUT,
+            hook_timeout: DEFAULT_HOOK_TIMEOUT,
+        }
     }
 
     /// Only the members with this [role](crate::atomr::ClusterBuilder::roles) run the entities. The others only send.
@@ -130,11 +150,20 @@ impl EntityKind {
         Self { role: Some(role.into()), ..self }
     }
 
-    /// An entity stops when it has had no message for so long: 2 minutes by default. With `Duration::MAX` it never does, and
-    /// neither does a singleton.
+    /// An entity stops when it has had no message for so long: 2 minutes by default. It stops sooner if its member needs the memory for
+    /// a new one. With `Duration::MAX` it does neither, like a singleton.
     #[doc(alias = "passivation")]
     pub fn idle_timeout(self, idle_timeout: Duration) -> Self {
         Self { idle_timeout, ..self }
+    }
+
+    /// A `start` or a `post_stop` is cancelled after so long: 30 s by default. So is a handler whose member
+    /// [leaves](crate::atomr::Cluster::leave). [`Event::EntitiesInterrupted`](crate::Event::EntitiesInterrupted) reports each.
+    ///
+    /// Many entities may queue at one store. So the time of the slowest hook that has lately finished on the member is added.
+    #[doc(alias("start_timeout", "stop_timeout", "activation_timeout"))]
+    pub fn hook_timeout(self, hook_timeout: Duration) -> Self {
+        Self { hook_timeout, ..self }
     }
 }
 

@@ -9,20 +9,26 @@ use tokio::sync::Notify;
 use super::Region;
 use super::claims::{Claims, Handover, Running};
 use super::delivery::{Delivery, Envelope, send_back};
-use super::life::{self, Kind};
+use super::hook_timer::HookTimer;
+use super::interruptions::Interruptions;
+use super::kind::Kind;
+use super::life;
 use super::naming::{self, EntityError};
 use super::placement::{Key, KindId, Placement, ProcessId};
+use super::residents::Residents;
 use super::slot::{Order, Slot};
 use super::term::MAX_INSTANCES;
 use crate::cluster::actors::checks::undecodable;
 use crate::messaging::mailbox::{Backlog, bytes_in_mailbox};
 use crate::messaging::sink::{Arrival, Obstacle, Undelivered};
+use crate::node_state::NodeState;
+use crate::telemetry::event::Interruption;
 use crate::util::sync::RwLock;
 use crate::util::tasks::BoxFuture;
+use crate::wire::mailbox::Return;
 
 type HasLease = Box<dyn Fn() -> bool + Send + Sync>;
 
-#[derive(Default)]
 pub(super) struct Host {
     /// This process, and whether it may start a handler now.
     member: OnceLock<(ProcessId, HasLease)>,
@@ -30,6 +36,9 @@ pub(super) struct Host {
     arrivals: AtomicU64,
     /// Notified after a change of the placement, the claims or the lease, and when the last entity of a closed host is gone.
     pub(super) changed: Notify,
+    pub(super) residents: Residents,
+    pub(super) hook_timer: HookTimer,
+    pub(super) interruptions: Arc<Interruptions>,
 }
 
 #[derive(Default)]
@@ -50,6 +59,18 @@ struct HostState {
 }
 
 impl Host {
+    pub(super) fn new(node: &Arc<NodeState>) -> Self {
+        Self {
+            member: OnceLock::new(),
+            state: RwLock::default(),
+            arrivals: AtomicU64::new(0),
+            changed: Notify::new(),
+            residents: Residents::new(node),
+            hook_timer: HookTimer::default(),
+            interruptions: Interruptions::new(node),
+        }
+    }
+
     pub(super) fn start(&self, own: ProcessId, has_lease: HasLease) {
         let _ = self.member.set((own, has_lease));
     }
@@ -86,6 +107,11 @@ impl Host {
 
     pub(super) fn is_closed(&self) -> bool {
         self.state.read().is_closed
+    }
+
+    /// Whether this member has begun to leave, or has ended.
+    pub(super) fn is_ending(&self, region: &Region) -> bool {
+        self.is_closed() || self.placement().is_leaving() || !region.node.is_running()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -140,7 +166,12 @@ impl Host {
         }
         let kind = state.kinds.get(&key.kind).filter(|_| state.placement.owns(key)).cloned();
         let kind = kind.ok_or_else(|| undecodable("this member does not own the entity".into()))?;
-        self.enqueue(&state.slot(region, &kind, path, key), &kind, arrival, envelope)
+        let Some(slot) = state.slot(region, &kind, path, key) else {
+            let delivery = Delivery::new(arrival, self.next_arrival(), envelope, "");
+            send_back(region, path, [delivery], Some(Return::NoMemory));
+            return Ok(());
+        };
+        self.enqueue(&slot, &kind, arrival, envelope)
     }
 
     /// Call this under the lock, so that the placement stays the same.
@@ -156,7 +187,7 @@ impl Host {
         Ok(())
     }
 
-    fn next_arrival(&self) -> u64 {
+    pub(super) fn next_arrival(&self) -> u64 {
         self.arrivals.fetch_add(1, Ordering::Relaxed)
     }
 
@@ -182,7 +213,7 @@ impl Host {
                     state.live += 1;
                     state.started_in_term += 1;
                     let fence = state.placement.term.fence(state.started_in_term);
-                    slot.begin(fence, if state.is_closed { Order::Finish } else { Order::Serve });
+                    slot.begin(fence);
                     return Some(fence);
                 }
             }
@@ -231,7 +262,7 @@ impl Host {
         // Other members may have run this one's entities meanwhile.
         let has_had_break = placement.host_since != before.host_since;
         if has_had_break || placement.epoch != before.epoch {
-            state.release(region, has_had_break);
+            state.release(region, has_had_break.then_some(Interruption::LeaseLost));
             state.start_singletons(region);
             tracing::debug!(
                 epoch = placement.epoch,
@@ -249,20 +280,24 @@ impl Host {
         let mut state = self.state.write();
         state.is_closed = true;
         for slot in sorted(state.slots.values()) {
-            slot.give_order(Order::Finish);
+            slot.close();
         }
         self.changed.notify_waiters();
     }
 
-    pub(super) fn end(&self, region: &Region) {
+    /// Aborts all entities, for this `cause`.
+    pub(super) fn end(&self, region: &Region, cause: Interruption) {
         let mut state = self.state.write();
         state.is_closed = true;
         state.placement = Arc::default();
-        state.release(region, true);
+        state.release(region, Some(cause));
+        sorted(state.slots.values()).into_iter().for_each(|slot| slot.close());
         // They may hold references, which hold this.
         let kinds = std::mem::take(&mut state.kinds);
         drop(state);
         drop(kinds);
+        // The process may exit now.
+        self.interruptions.report();
         self.changed.notify_waiters();
     }
 
@@ -295,18 +330,30 @@ impl Host {
 }
 
 impl HostState {
-    /// The slot for `path`, which gets a task if it is new.
-    fn slot(&mut self, region: &Region, kind: &Arc<Kind>, path: &str, key: Key) -> Arc<Slot> {
-        let new = |path: &Arc<str>| {
-            let slot = Arc::new(Slot::new(Arc::clone(path), key));
-            region.node.application.spawn(life::run(
-                region.arc(),
-                Arc::clone(kind),
-                Arc::clone(&slot),
-            ));
-            slot
+    /// The slot for `path`, which gets a task if it is new. `None` if the node has no memory for that.
+    fn slot(
+        &mut self,
+        region: &Region,
+        kind: &Arc<Kind>,
+        path: &str,
+        key: Key,
+    ) -> Option<Arc<Slot>> {
+        if let Some(slot) = self.slots.get(path) {
+            return Some(Arc::clone(slot));
+        }
+        let residents = &region.host.residents;
+        let bytes = kind.bytes + path.len();
+        let memory = match kind.singleton {
+            Some(_) => residents.charge(bytes),
+            None => residents.make_room(bytes)?,
         };
-        Arc::clone(self.slots.entry(path.into()).or_insert_with_key(new))
+        let slot = Arc::new(Slot::new(path.into(), key, bytes));
+        if self.is_closed {
+            slot.close();
+        }
+        life::spawn(region, Arc::clone(kind), Arc::clone(&slot), memory);
+        self.slots.insert(Arc::clone(&slot.path), Arc::clone(&slot));
+        Some(slot)
     }
 
     fn remove(&mut self, slot: &Slot) {
@@ -316,11 +363,15 @@ impl HostState {
         }
     }
 
-    /// Stops the entities that this member no longer owns, or aborts `all`. Their messages return to their senders.
-    fn release(&mut self, region: &Region, all: bool) {
+    /// Stops the entities that this member no longer owns, or aborts all for this cause. Their messages return to their senders.
+    fn release(&mut self, region: &Region, abort: Option<Interruption>) {
+        let all = abort.is_some();
         self.departing = Default::default();
         for slot in sorted(self.slots.values().filter(|slot| all || !self.placement.owns(slot.key)))
         {
+            if let Some(cause) = abort.filter(|_| slot.has_state()) {
+                region.host.interruptions.note(slot, cause);
+            }
             let is_running = slot.give_order(if all { Order::Abort } else { Order::Move });
             send_back(region, &slot.path, slot.take_all(), None);
             if is_running && let Some(owner) = self.placement.owner(slot.key) {

@@ -1,208 +1,211 @@
 //! The task of one entity on its owner. It runs one instance after another, for as long as there are messages.
 
-use std::any::{Any, type_name};
-use std::marker::PhantomData;
-use std::mem::DropGuard;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use atomr_core::supervision::{Directive, PanicPayload};
 use futures_util::FutureExt;
-use tokio::task::coop;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Region;
-use super::delivery::{Delivery, send_back};
-use super::entity::{Entity, Instance, StartFailure};
-use super::slot::{Next, Order, Slot};
-use crate::cluster::actors::checks::compare_types;
-use crate::messaging::mailbox::{Backlog, Fate};
-use crate::util::tasks::{BoxFuture, after};
+use super::caller::Caller;
+use super::delivery::send_back;
+use super::kind::{Kind, Serving};
+use super::retries::Attempts;
+use super::serving::{End, text_of};
+use super::slot::{Order, Slot};
+use crate::node_state::memory::Charge;
+use crate::telemetry::event::Interruption;
+use crate::util::backoff::jittered;
 use crate::util::text::{MAX_ERROR_BYTES, escape_truncated};
 use crate::wire::mailbox::Return;
 
-/// The pause after a failed start. It doubles with each further failure.
+/// The mean pause after a failed start. It doubles with each further failure.
 const MIN_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
-/// After so many failed starts in a row, which take 3 s, the messages in the mailbox return to their senders.
-const MAX_ATTEMPTS: u32 = 6;
+/// After so many failed starts in a row, which take about 3 s, the messages in the mailbox return to their senders.
+const MAX_FAILURES: u32 = 6;
 
-/// A kind of entity that this node hosts.
-pub(super) struct Kind {
-    pub(super) manifest: &'static str,
-    /// Set for a singleton, which starts without a message.
-    pub(super) singleton: Option<Arc<str>>,
-    run: Box<Run>,
+/// A start that times out counts as so many failures. So one that hangs once loses no message, and the second says why.
+const FAILURES_PER_TIMEOUT: u32 = MAX_FAILURES / 2;
+
+/// The pause of an entity that may be sending itself the messages on which it panics.
+const PANIC_PAUSE: Duration = Duration::from_millis(100);
+
+/// Why an instance has taken no message.
+enum NotStarted {
+    Failed(String),
+    TimedOut,
 }
 
-/// Runs one instance with this fencing number.
-type Run = dyn Fn(Arc<Region>, Arc<Slot>, u64) -> BoxFuture<'static, End> + Send + Sync;
-
-/// How an instance has ended.
-enum End {
-    Stopped,
-    Panicked,
-    /// It has taken no message, for this reason.
-    NotStarted(String),
+struct Life<'a> {
+    region: &'a Arc<Region>,
+    kind: &'a Kind,
+    slot: &'a Arc<Slot>,
+    /// Whether an instance starts without a message.
+    is_wanted: bool,
+    /// The failed starts since an instance has last run.
+    failures: u32,
+    /// Set until an instance has started.
+    attempts: Option<Attempts<'a>>,
 }
 
-impl Kind {
-    pub(super) fn new<E, F>(
-        singleton: Option<Arc<str>>,
-        idle_timeout: Duration,
-        start: impl Fn(Instance<E>) -> F + Send + Sync + 'static,
-    ) -> Self
-    where
-        E: Entity,
-        F: Future<Output = Result<E, StartFailure>> + Send + 'static,
-    {
-        let start = Arc::new(start);
-        let run = move |region, slot, fence| -> BoxFuture<'static, End> {
-            let start = Arc::clone(&start);
-            let instance = Instance { region, slot, fence, entity: PhantomData };
-            Box::pin(async move {
-                match AssertUnwindSafe(async { start(instance.clone()).await }).catch_unwind().await
-                {
-                    Ok(Ok(entity)) => serve(entity, &instance, idle_timeout).await,
-                    Ok(Err(error)) => End::NotStarted(error.to_string()),
-                    Err(panic) => End::NotStarted(format!("it has panicked: {}", text_of(&*panic))),
-                }
-            })
+/// The entity's `memory` is charged until its task ends.
+pub(super) fn spawn(region: &Region, kind: Arc<Kind>, slot: Arc<Slot>, memory: Charge) {
+    let path = Arc::clone(&slot.path);
+    let shared = region.arc();
+    let task = async move {
+        let _memory = memory;
+        let _is_actor = shared.node.actor_tasks.add_caller();
+        let is_wanted = kind.singleton.is_some();
+        let mut life = Life {
+            region: &shared,
+            kind: &kind,
+            slot: &slot,
+            is_wanted,
+            failures: 0,
+            attempts: None,
         };
-        Self { manifest: type_name::<E::Msg>(), singleton, run: Box::new(run) }
-    }
+        while let Some(fence) = shared.host.admit(&slot, life.is_wanted).await {
+            if let Err(failure) = life.run_instance(fence).await {
+                // Boxed, because few entities need the memory for these waits.
+                Box::pin(life.back_off(failure)).await;
+            }
+        }
+    };
+    region.node.application.spawn(Caller::scope(region.arc(), path, task));
 }
 
-pub(super) async fn run(region: Arc<Region>, kind: Arc<Kind>, slot: Arc<Slot>) {
-    let host = &region.host;
-    let _is_actor = region.node.actor_tasks.add_caller();
-    let mut failures = 0;
-    let mut has_panicked = false;
-    let mut is_wanted = kind.singleton.is_some();
-    while let Some(fence) = host.admit(&slot, is_wanted).await {
+impl Life<'_> {
+    async fn run_instance(&mut self, fence: u64) -> Result<(), NotStarted> {
+        let Self { region, slot, .. } = *self;
+        let host = &region.host;
+        let first_later_arrival = host.next_arrival();
+        let started = self.start(fence).await;
+        Caller::end_step();
+        let end = match started {
+            Ok(Some(serving)) => self.serve(serving).await,
+            Ok(None) => End::Aborted,
+            Err(failure) => {
+                host.on_stopped(region, slot, true);
+                return Err(failure);
+            }
+        };
+        host.residents.on_stopped(slot, fence);
+        let has_failed = matches!(end, End::Panicked { .. } | End::Quit);
+        let order = host.on_stopped(region, slot, has_failed);
+        self.is_wanted =
+            self.kind.singleton.is_some() && (has_failed || order != Some(Order::Stop));
+        match end {
+            End::Quit => {
+                return Err(NotStarted::Failed(
+                    "it has stopped itself before its first message".into(),
+                ));
+            }
+            // The messages that were there before this instance come to an end.
+            End::Panicked { has_served: false }
+                if !slot.has_arrival_before(first_later_arrival) =>
+            {
+                Box::pin(sleep(PANIC_PAUSE)).await;
+            }
+            _ => {}
+        }
+        self.failures = 0;
+        Ok(())
+    }
+
+    /// `None` if the instance is aborted meanwhile.
+    async fn start(&mut self, fence: u64) -> Result<Option<Serving>, NotStarted> {
+        let Self { region, kind, slot, .. } = *self;
+        let mut attempts = self.attempts.take().unwrap_or_else(|| kind.retries.begin());
+        let began = Instant::now();
+        Caller::begin_start();
+        let start = (kind.start)(Arc::clone(region), Arc::clone(slot), fence);
+        let start = pin!(AssertUnwindSafe(start).catch_unwind());
+        let outcome = tokio::select! {
+            biased;
+            () = slot.aborted() => return Ok(None),
+            outcome = region.host.hook_timer.run(kind.hook_timeout, start) => outcome,
+        };
+        let failure = match outcome {
+            Some(Ok(Ok(serving))) => {
+                attempts.on_success(began.elapsed());
+                return Ok(Some(serving));
+            }
+            Some(Ok(Err(error))) => NotStarted::Failed(error),
+            Some(Err(panic)) => {
+                NotStarted::Failed(format!("it has panicked: {}", text_of(&*panic)))
+            }
+            None => {
+                region.host.interruptions.note(slot, Interruption::StartTimedOut);
+                NotStarted::TimedOut
+            }
+        };
+        attempts.on_failure(began.elapsed());
+        self.attempts = Some(attempts);
+        Err(failure)
+    }
+
+    async fn serve(&self, serving: Serving) -> End {
+        let Self { region, slot, .. } = *self;
+        let unfinished = &region.node.unfinished_entities;
+        unfinished.fetch_add(1, Ordering::Relaxed);
+        slot.note_started();
+        let aborted = async {
+            slot.aborted().await;
+            Caller::explain_stop("its member has lost its lease or has shut down");
+        };
         let instance = async {
             tokio::select! {
                 biased;
-                () = slot.aborted() => End::Stopped,
-                end = (kind.run)(Arc::clone(&region), Arc::clone(&slot), fence) => end,
+                () = aborted => End::Aborted,
+                end = serving => end,
             }
         };
-        // `post_stop` and the entity's destructor may panic too.
-        let end = AssertUnwindSafe(instance).catch_unwind().await.unwrap_or(End::Panicked);
-        let order = host.on_stopped(&region, &slot, !matches!(end, End::Stopped));
-        let has_stopped_itself = matches!((&end, order), (End::Stopped, Some(Order::Stop)));
-        is_wanted = kind.singleton.is_some() && !has_stopped_itself;
-        let had_panicked = std::mem::replace(&mut has_panicked, matches!(end, End::Panicked));
-        let End::NotStarted(error) = end else {
-            failures = 0;
-            // An entity may send itself the message on which it panics.
-            if had_panicked && has_panicked {
-                sleep(MIN_BACKOFF).await;
+        let end = AssertUnwindSafe(instance).catch_unwind().await;
+        let end = end.unwrap_or(End::Interrupted(Interruption::PostStopPanicked));
+        Caller::end_step();
+        if let End::Interrupted(cause) = end {
+            region.host.interruptions.note(slot, cause);
+        }
+        let is_cut_short = matches!(end, End::Interrupted(_) | End::Aborted);
+        if !is_cut_short || !region.host.is_ending(region) {
+            unfinished.fetch_sub(1, Ordering::Relaxed);
+        }
+        end
+    }
+
+    /// Waits until the next attempt to start is due.
+    async fn back_off(&mut self, failure: NotStarted) {
+        let Self { region, kind, slot, is_wanted, .. } = *self;
+        let (error, weight) = match failure {
+            NotStarted::Failed(error) => (escape_truncated(&error, MAX_ERROR_BYTES), 1),
+            NotStarted::TimedOut => {
+                let limit = kind.hook_timeout;
+                let error =
+                    format!("it has taken longer than {limit:?}: raise `EntityKind::hook_timeout`");
+                (error, FAILURES_PER_TIMEOUT)
             }
-            continue;
         };
-        let error = escape_truncated(&error, MAX_ERROR_BYTES);
         if region.node.may_log(std::time::Instant::now()) {
             tracing::warn!(entity = ?slot.path, %error, "an entity cannot start");
         }
-        failures += 1;
-        if failures >= MAX_ATTEMPTS {
-            send_back(&region, &slot.path, slot.take_all(), Some(Return::StartFailed(&error)));
+        self.failures = self.failures.saturating_add(weight);
+        if self.failures >= MAX_FAILURES {
+            send_back(region, &slot.path, slot.take_all(), Some(Return::StartFailed(&error)));
         }
-        let backoff = MAX_BACKOFF.min(MIN_BACKOFF * 2_u32.pow((failures - 1).min(MAX_ATTEMPTS)));
-        let _ = timeout(backoff, host.until(|| host.is_closed() && slot.bytes() == 0)).await;
-    }
-}
-
-async fn serve<E: Entity>(mut entity: E, instance: &Instance<E>, idle_timeout: Duration) -> End {
-    let Instance { region, slot, .. } = instance;
-    let host = &region.host;
-    let mut has_taken = false;
-    // Postponing a timer takes no lock, unlike starting one.
-    let mut idle = pin!(sleep(idle_timeout));
-    loop {
-        coop::consume_budget().await;
-        // Nothing waits between this check and the handler.
-        host.until(|| host.has_lease()).await;
-        let delivery = match slot.next() {
-            Some(Next::Message(delivery)) => delivery,
-            Some(Next::Stop) => break,
-            None => {
-                idle.as_mut().reset(after(idle_timeout));
-                tokio::select! {
-                    biased;
-                    () = slot.woken() => {}
-                    () = &mut idle => { slot.give_order(Order::Finish); }
-                }
-                continue;
+        let mean = MAX_BACKOFF.min(MIN_BACKOFF * 2_u32.pow((self.failures - 1).min(MAX_FAILURES)));
+        let backoff = jittered(mean * 4 / 3, &mut region.node.random());
+        let _ = timeout(backoff, slot.drained()).await;
+        if let Some(attempts) = &mut self.attempts {
+            tokio::select! {
+                biased;
+                () = slot.needs_no_turn(is_wanted) => {}
+                () = attempts.wait_for_turn() => {}
             }
-        };
-        has_taken = true;
-        let Err(panic) = handle(&mut entity, instance, delivery).await else { continue };
-        let panic = text_of(&*panic);
-        if region.node.may_log(std::time::Instant::now()) {
-            let panic = escape_truncated(&panic, MAX_ERROR_BYTES);
-            tracing::error!(entity = ?slot.path, %panic, "an entity has panicked");
-        }
-        match entity.supervisor_strategy().decide(&panic) {
-            Directive::Restart => return End::Panicked,
-            Directive::Stop | Directive::Escalate => instance.stop(),
-            _ => {}
         }
     }
-    if slot.order() == Some(Order::Abort) {
-        return End::Stopped;
-    }
-    entity.post_stop(instance).await;
-    if !has_taken && slot.order() == Some(Order::Stop) && slot.bytes() > 0 {
-        return End::NotStarted("it has stopped itself before its first message".into());
-    }
-    End::Stopped
-}
-
-/// Fails with the handler's panic.
-async fn handle<E: Entity>(
-    entity: &mut E,
-    instance: &Instance<E>,
-    delivery: Delivery,
-) -> Result<(), Box<dyn Any + Send>> {
-    let Instance { region, slot, .. } = instance;
-    let expected = type_name::<E::Msg>();
-    let got = &*delivery.manifest;
-    let decoded = match compare_types(expected, got) {
-        Some(sender) => {
-            catch_unwind(AssertUnwindSafe(|| region.actors.decode(sender, &delivery.message)))
-                .unwrap_or_else(|_| Err("the decoder has panicked".into()))
-        }
-        None => Err(format!("the entity expects `{expected}`, but received `{got}`")),
-    };
-    let message = match decoded {
-        Ok(message) => message,
-        Err(error) => {
-            let error = escape_truncated(&error, MAX_ERROR_BYTES);
-            send_back(region, &slot.path, [delivery], Some(Return::Undecodable(&error)));
-            return Ok(());
-        }
-    };
-    drop(delivery.message);
-    // The instance may be aborted at an await of its handler.
-    let deferral = DropGuard::new(delivery.deferral, |deferral| deferral.settle(Fate::Interrupted));
-    let handled =
-        AssertUnwindSafe(async { entity.handle(instance, message).await }).catch_unwind().await;
-    let fate = if handled.is_ok() { Fate::Handled } else { Fate::Interrupted };
-    DropGuard::dismiss(deferral).settle(fate);
-    region.node.note_progress();
-    handled
-}
-
-/// As atomr passes it to a strategy.
-fn text_of(panic: &(dyn Any + Send)) -> String {
-    if let Some(payload) = panic.downcast_ref::<PanicPayload>() {
-        return payload.to_wire();
-    }
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("actor panic").into()
 }

@@ -1,9 +1,11 @@
 //! Which member owns an entity. That follows from the [`Placement`] by rendezvous hashing, so there is no coordinator.
+//! A singleton belongs to the oldest member that hosts it, so that no newcomer takes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::naming;
 use super::term::Term;
 use crate::typed::group::rendezvous::{hash, weight};
 use crate::wire::address::Address;
@@ -28,11 +30,14 @@ pub(crate) struct Key {
     pub(crate) kind: KindId,
     /// Of the entity's path.
     hash: u64,
+    /// Whether the key is empty. Senders cannot know how its hosts have declared the kind.
+    pub(super) is_singleton: bool,
 }
 
 impl Key {
     pub(crate) fn new(name: &str, path: &str) -> Self {
-        Self { kind: KindId::of(name), hash: hash(path.as_bytes()) }
+        let is_singleton = naming::split(path).is_some_and(|(_, key)| key.is_empty());
+        Self { kind: KindId::of(name), hash: hash(path.as_bytes()), is_singleton }
     }
 
     /// Stands for the key in a [`Handover`](super::Handover). Keys that share it only wait for each other.
@@ -69,7 +74,7 @@ pub(crate) struct Placement {
     pub(crate) term: Term,
     /// Up to this one, another cluster may have had greater fencing numbers.
     pub(crate) other_term: Term,
-    /// The members among which the keys of each kind are spread.
+    /// The members among which the keys of each kind are spread, the oldest first.
     pub(crate) owners: BTreeMap<KindId, Vec<Participant>>,
     pub(crate) members: Vec<Participant>,
     /// The members that may be running entities. All others have none, or their leases for entities have expired.
@@ -84,7 +89,11 @@ pub(crate) struct Placement {
 
 impl Placement {
     pub(crate) fn owner(&self, key: Key) -> Option<&Participant> {
-        self.owners.get(&key.kind)?.iter().max_by_key(|member| key.weight(member.hash))
+        let owners = self.owners.get(&key.kind)?;
+        match key.is_singleton {
+            true => owners.first(),
+            false => owners.iter().max_by_key(|member| key.weight(member.hash)),
+        }
     }
 
     pub(crate) fn owns(&self, key: Key) -> bool {

@@ -17,13 +17,15 @@ use tokio::sync::watch;
 use tokio::time::{sleep, sleep_until};
 
 use super::Region;
+use super::caller::Caller;
 use super::held::unaddressed;
 use super::link::Link;
 use super::naming::{self, EntityError};
 use super::route::{Progress, Route};
-use crate::cluster::actors::ask::{Ask, Pending, ReplyTo};
+use crate::cluster::actors::ask::{Ask, Pending, loss_at};
 use crate::cluster::actors::handle::receiver;
 use crate::cluster::actors::remote::encode_behind;
+use crate::cluster::actors::reply_to::ReplyTo;
 use crate::error::{AssociationError, CallError, SendError};
 use crate::messaging::mailbox::{GRACE, local_window, unencodable};
 use crate::payload::scratch::Scratch;
@@ -177,18 +179,22 @@ impl<M: Serialize + Send + 'static> EntityRef<M> {
     }
 
     /// Sends the message that `message` makes from a [`ReplyTo`], and returns a future for the reply, as
-    /// [`ActorHandle::ask`](crate::atomr::ActorHandle::ask) does. The message follows an entity that moves.
+    /// [`ActorHandle::ask`](crate::atomr::ActorHandle::ask) does. The message follows an entity that moves. The entity does not handle it
+    /// after the `timeout`, so use [`tell`](Self::tell) for work that must happen whenever its turn comes.
     ///
     /// # Errors
     /// Those of `ActorHandle::ask`, and these. [`CallError::is_unhandled`] says whether it is safe to ask again.
     ///
     /// | error | cause |
     /// |---|---|
-    /// | [`Refused`](CallError::Refused) | The entity cannot start, or an interceptor has refused the message. |
+    /// | [`Unavailable`](CallError::Unavailable) | The entity cannot start, no member hosts its kind, or this node is no member. |
+    /// | [`Expired`](CallError::Expired) | The message has waited behind earlier ones, until its reply would have come too late. |
+    /// | [`TooMany`](CallError::TooMany) | The owner has no memory for a further entity. |
+    /// | [`NotConnected`](CallError::NotConnected) | The owner has not been reachable in time. |
     /// | [`Unreachable`](CallError::Unreachable) | The owner has got the message, and has then lost its entities. |
-    /// | [`NotConnected`](CallError::NotConnected) | The entity has had no reachable owner in time. |
-    /// | [`Expired`](CallError::Expired) | The message has not left this node in time, for example because it has waited behind earlier ones. |
-    /// | [`ShuttingDown`](CallError::ShuttingDown) | This node is no member any more, and knows no owner. |
+    /// | [`EntityStopped`](CallError::EntityStopped) | The entity has kept the `ReplyTo`, and has then moved or stopped. |
+    /// | [`AsksItself`](CallError::AsksItself) | The entity itself awaits the ask. |
+    /// | [`Refused`](CallError::Refused) | An interceptor has refused the message. |
     pub fn ask<R>(&self, message: impl FnOnce(ReplyTo<R>) -> M, timeout: Duration) -> Ask<R>
     where
         R: DeserializeOwned + Send + 'static,
@@ -196,52 +202,63 @@ impl<M: Serialize + Send + 'static> EntityRef<M> {
         let Self { region, route, .. } = self.clone();
         let mut pending = Pending::new(&region.actors);
         // Before the deadline, so that the message is not sent after the ask has said that it was not.
-        let ask = pending.header(timeout);
+        let ask = AskHeader { is_from_start: Caller::is_starting(), ..pending.header(timeout) };
         let deadline = after(timeout);
-        let mut payload = match self.encode(&message(pending.reply_to()), Some(ask)) {
+        let mut payload = match self.encode(&message(pending.reply_to(deadline)), Some(ask)) {
             Ok(payload) => payload,
             Err(error) => return Ask::new(std::future::ready(Err(error))),
         };
         let mut progress = route.lock().follow_ask(ask.number);
+        if Caller::is_target_of(&region, &route) {
+            Caller::pause_own(&route);
+        }
         route.send(&region, type_name::<M>(), &mut payload.0, Some(ask));
         let route = DropGuard::new(route, move |route| route.lock().forget_ask(ask.number));
         Ask::new(async move {
-            tokio::select! {
+            // Only now is it known who waits, because the entity may have passed the future to a task.
+            if Caller::is_target_of(&region, &route) {
+                route.withdraw(&region, ask.number, CallError::AsksItself);
+            }
+            let is_closing = tokio::select! {
                 biased;
                 reply = pending.reply() => return reply,
                 error = loss(&mut progress) => return Err(error),
-                _ = region.node.closing() => return Err(CallError::ConnectionLost(AssociationError::ShuttingDown)),
-                () = sleep_until(deadline) => {}
+                _ = region.node.closing() => true,
+                () = sleep_until(deadline) => false,
+            };
+            if !is_closing {
+                Caller::on_timeout(&route.path);
             }
             let state = route.lock();
             Err(match &*progress.borrow() {
-                Progress::Held if state.has_reachable_owner() => CallError::Expired,
-                Progress::Held => CallError::NotConnected(None),
-                Progress::Sent(peer, trace) if peer.mailboxes().withdraw(trace) => {
+                Progress::Lost(error) => error.clone(),
+                Progress::Held if is_closing => region.why_no_member(),
+                Progress::Held if state.is_behind_others() => CallError::Expired,
+                Progress::Held => region.router.why_no_owner(&route),
+                Progress::Sent { .. } if is_closing => {
+                    CallError::ConnectionLost(AssociationError::ShuttingDown)
+                }
+                Progress::Sent { owner, trace, .. } if owner.mailboxes().withdraw(trace) => {
                     CallError::Expired
                 }
-                Progress::Sent(..) => CallError::DeadlinePassed,
-                Progress::Lost(error) => error.clone(),
+                Progress::Sent { .. } => CallError::DeadlinePassed,
             })
         })
     }
 }
 
-/// Waits until the message of an ask is lost.
+/// Waits until the message of an ask is lost, or the member that has it is gone.
 async fn loss(progress: &mut watch::Receiver<Progress>) -> CallError {
     loop {
         let now = progress.borrow_and_update().clone();
         let in_transport = async {
             match now {
-                Progress::Lost(error) => return error,
-                Progress::Sent(peer, trace) => {
-                    if let Err(error) = peer.mailboxes().arrival(&trace).await {
-                        return error;
-                    }
+                Progress::Lost(error) => error,
+                Progress::Sent { owner, trace, removed_before } => {
+                    loss_at(&owner, &trace, removed_before).await
                 }
-                Progress::Held => {}
+                Progress::Held => pending().await,
             }
-            pending().await
         };
         tokio::select! {
             biased;

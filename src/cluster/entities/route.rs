@@ -45,11 +45,23 @@ pub(super) struct Route {
 /// What keeps a route from sending what it holds.
 enum Wait {
     Settlement(OwnedNotified),
+    /// The entity's own step has to end.
+    Step,
     Placement,
     Reachability(Peer),
 }
 
 type Loss = (Held, Undeliverable);
+
+/// A route holds all messages while this lives.
+pub(super) struct Pause(Arc<Route>);
+
+impl Drop for Pause {
+    fn drop(&mut self) {
+        self.0.lock().is_paused = false;
+        self.0.changed.notify_waiters();
+    }
+}
 
 impl Route {
     pub(super) fn new(path: &str) -> Self {
@@ -65,6 +77,22 @@ impl Route {
 
     pub(super) fn lock(&self) -> MutexGuard<'_, RouteState> {
         self.state.lock()
+    }
+
+    pub(super) fn pause(self: &Arc<Self>) -> Pause {
+        self.lock().is_paused = true;
+        Pause(Arc::clone(self))
+    }
+
+    /// Gives up the message of the ask with this `number`, if it is still held.
+    pub(super) fn withdraw(&self, region: &Region, number: u64, cause: CallError) {
+        let mut state = self.lock();
+        let is_meant = |held: &Held| held.ask.is_some_and(|ask| ask.number == number);
+        let index = state.held.iter().rposition(is_meant);
+        let Some(held) = index.and_then(|index| state.held.remove(index)) else { return };
+        state.held_bytes -= held.memory.bytes() as usize;
+        drop(state);
+        self.report(region, [(held, Undeliverable { reason: LostReason::Unsendable, cause })]);
     }
 
     /// `None` if all messages on `link` are settled.
@@ -130,6 +158,9 @@ impl Route {
     }
 
     fn choose_link(&self, region: &Region, state: &mut RouteState) -> Result<(), Wait> {
+        if state.is_paused {
+            return Err(Wait::Step);
+        }
         let check = |link: &Link| match is_reachable(&link.peer) {
             true => Ok(()),
             false => Err(Wait::Reachability(link.peer.clone())),
@@ -177,7 +208,8 @@ impl Route {
         let trace = ask.map(|_| Arc::<Trace>::default());
         link.peer.mailboxes().send(&tell, trace.as_ref())?;
         if let Some(trace) = trace {
-            state.note(ask, Progress::Sent(link.peer.clone(), trace));
+            let removed_before = link.peer.presence().removed;
+            state.note(ask, Progress::Sent { owner: link.peer.clone(), trace, removed_before });
         }
         Ok(())
     }
@@ -234,7 +266,8 @@ impl Route {
         let Some(link) = state.link.clone().filter(|link| is_gone(link)) else { return };
         if self.unsettled(&link).is_some() {
             let reason = link.peer.presence().why_unreachable.unwrap_or(AssociationError::TimedOut);
-            for ask in state.asks.values().filter(|ask| matches!(*ask.borrow(), Progress::Sent(..)))
+            for ask in
+                state.asks.values().filter(|ask| matches!(*ask.borrow(), Progress::Sent { .. }))
             {
                 ask.send_replace(Progress::Lost(CallError::Unreachable {
                     reason: reason.clone(),
@@ -278,15 +311,21 @@ impl Route {
             }
             // The route has given up on that owner, so later messages have overtaken this one.
             Return::Moved { .. } => {
-                CallError::Refused("the entity has moved while its owner was unreachable".into())
+                CallError::Unavailable("it has moved while its owner was unreachable".into())
             }
             Return::Undecodable(cause) => CallError::QuestionRefused(text(cause)),
             Return::StartFailed(cause) => {
-                CallError::Refused(format!("the entity cannot start: {}", text(cause)))
+                CallError::Unavailable(format!("it cannot start: {}", text(cause)))
             }
+            Return::Expired => CallError::Expired,
+            Return::NoMemory => CallError::TooMany,
         };
         drop(state);
-        self.report(region, [(held, Undeliverable::at_receiver(cause))]);
+        let why = match cause {
+            CallError::Expired => expired(cause),
+            _ => Undeliverable::at_receiver(cause),
+        };
+        self.report(region, [(held, why)]);
     }
 
     fn ensure_task(self: &Arc<Self>, region: &Region, state: &mut RouteState) {
@@ -310,7 +349,7 @@ impl Route {
             let progress = async {
                 match wait {
                     Wait::Settlement(settled) => settled.await,
-                    Wait::Placement => pending().await,
+                    Wait::Step | Wait::Placement => pending().await,
                     Wait::Reachability(peer) => reachable(&peer).await,
                 }
             };
@@ -340,14 +379,14 @@ impl Route {
             let all = std::mem::take(&mut state.returned)
                 .into_values()
                 .chain(std::mem::take(&mut state.held));
-            let why = Undeliverable { reason, cause: CallError::ShuttingDown };
+            let why = Undeliverable { reason, cause: region.why_no_member() };
             losses.extend(all.map(|held| (held, why.clone())));
             state.held_bytes = 0;
             state.has_task = false;
             return None;
         }
         // A slow entity is no reason to give up, and the transport gives up on an owner that is away.
-        if matches!(wait, Wait::Settlement(_)) {
+        if matches!(wait, Wait::Settlement(_) | Wait::Step) {
             state.orphaned_since = None;
             return Some((wait, None));
         }
@@ -355,7 +394,7 @@ impl Route {
         let expiry = |held: &Held| held.since.max(since).checked_add(region.node.config.retention);
         while let Some(held) = state.held.pop_front_if(|held| has_passed(expiry(held))) {
             state.held_bytes -= held.memory.bytes() as usize;
-            losses.push((held, expired(CallError::NotConnected(None))));
+            losses.push((held, expired(region.router.why_no_owner(self))));
         }
         state.has_task = !state.held.is_empty();
         Some((wait, expiry(state.held.front()?)))

@@ -11,7 +11,8 @@ use super::delivery::Envelope;
 use super::link::Link;
 use super::naming;
 use super::route::Route;
-use crate::cluster::entities::placement::{Key, Placement, ProcessId};
+use crate::cluster::entities::placement::{Key, KindId, Placement, ProcessId};
+use crate::error::CallError;
 use crate::util::sync::{Mutex, RwLock};
 use crate::wire::frame::RemoteTellRef;
 use crate::wire::mailbox::Return;
@@ -27,6 +28,8 @@ pub(super) struct Router {
     past: Mutex<Vec<Weak<Link>>>,
     /// Each message that a route holds has a clone.
     pub(super) held: Arc<()>,
+    /// For each kind that this node has declared but does not host, the role that it lacks.
+    pub(super) roles: Mutex<BTreeMap<KindId, String>>,
 }
 
 /// Where messages go now.
@@ -74,6 +77,22 @@ impl Router {
         let mut routes = Vec::from_iter(self.routes.lock().values().cloned());
         routes.sort_by_key(|route| route.key.digest());
         routes
+    }
+
+    /// The error for a message that has waited on `route` in vain.
+    pub(super) fn why_no_owner(&self, route: &Route) -> CallError {
+        let map = self.map.read();
+        if let Some(link) = map.link(route.key) {
+            return CallError::NotConnected(link.peer.presence().why_unreachable);
+        }
+        if map.placement.own.is_none() {
+            return CallError::Unavailable("this node has not joined a cluster".into());
+        }
+        let name = naming::split(&route.path).map_or("", |(name, _)| name);
+        CallError::Unavailable(match self.roles.lock().get(&route.key.kind) {
+            Some(role) => format!("no member with the role {role:?} hosts the kind {name:?}"),
+            None => format!("no member hosts the kind {name:?}"),
+        })
     }
 
     pub(super) fn is_in_use(&self) -> bool {

@@ -4,8 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::delivery::Delivery;
+use super::naming;
 use crate::cluster::entities::placement::Key;
 use crate::messaging::mailbox::Backlog;
 use crate::util::sync::Mutex;
@@ -13,10 +15,13 @@ use crate::util::sync::Mutex;
 pub(super) struct Slot {
     pub(super) path: Arc<str>,
     pub(super) key: Key,
+    /// The bytes that the entity takes of the node's memory, without its messages.
+    pub(super) footprint: usize,
     state: Mutex<SlotState>,
     /// Has a permit for the entity's task after a message or an order has come.
     wake: Notify,
-    aborted: Notify,
+    /// Notified after an order has come, an instance has ended, or the slot has closed.
+    ordered: Notify,
     /// Notified when messages have left the mailbox.
     taken: Notify,
 }
@@ -27,6 +32,21 @@ struct SlotState {
     bytes: usize,
     /// The fencing number of the instance that is running, and what that is to do.
     instance: Option<(u64, Order)>,
+    /// Whether its `start` has returned.
+    has_started: bool,
+    /// Whether this member is leaving.
+    is_closed: bool,
+    /// Whether another entity's `start` has asked this one since its last attempt to start began.
+    is_awaited_by_start: bool,
+    idle_since: Option<Instant>,
+    /// The time under which the [`Residents`](super::residents::Residents) list it as idle.
+    listed: Option<Instant>,
+}
+
+#[derive(PartialEq, Eq)]
+pub(super) enum Idleness {
+    Listed,
+    Unlisted,
 }
 
 /// An order is only ever replaced by a later one of these.
@@ -49,20 +69,26 @@ pub(super) enum Next {
 }
 
 impl Slot {
-    pub(super) fn new(path: Arc<str>, key: Key) -> Self {
+    pub(super) fn new(path: Arc<str>, key: Key, footprint: usize) -> Self {
         Self {
             path,
             key,
+            footprint,
             state: Mutex::default(),
             wake: Notify::new(),
-            aborted: Notify::new(),
+            ordered: Notify::new(),
             taken: Notify::new(),
         }
+    }
+
+    pub(super) fn kind_name(&self) -> &str {
+        naming::split(&self.path).map_or("", |(name, _)| name)
     }
 
     pub(super) fn push(&self, delivery: Delivery) {
         let mut state = self.state.lock();
         state.bytes += delivery.bytes;
+        state.is_awaited_by_start |= delivery.is_from_start();
         state.mailbox.push_back(delivery);
         drop(state);
         self.wake.notify_one();
@@ -72,6 +98,7 @@ impl Slot {
         let mut state = self.state.lock();
         state.bytes = 0;
         self.taken.notify_waiters();
+        self.wake.notify_one();
         std::mem::take(&mut state.mailbox)
     }
 
@@ -89,6 +116,7 @@ impl Slot {
             return (order == Order::Finish).then_some(Next::Stop);
         };
         state.bytes -= delivery.bytes;
+        state.idle_since = None;
         drop(state);
         self.taken.notify_waiters();
         Some(Next::Message(delivery))
@@ -99,21 +127,103 @@ impl Slot {
         self.wake.notified().await;
     }
 
+    /// Whether a message waits that has arrived before the one with this number.
+    pub(super) fn has_arrival_before(&self, number: u64) -> bool {
+        self.state.lock().mailbox.front().is_some_and(|delivery| delivery.arrival < number)
+    }
+
     /// Waits until the running instance has the order to abort. Cancel-safe.
     pub(super) async fn aborted(&self) {
-        let aborted = self.aborted.notified();
-        if self.order() != Some(Order::Abort) {
-            aborted.await;
+        self.until(&self.ordered, |state| matches!(state.instance, Some((_, Order::Abort)))).await;
+    }
+
+    /// Waits until the instance with this `fence` is to stop, or has ended. Cancel-safe.
+    pub(super) async fn stop_requested(&self, fence: u64) {
+        self.until(&self.ordered, |state| state.instance != Some((fence, Order::Serve))).await;
+    }
+
+    /// Waits until this member is leaving. Cancel-safe.
+    pub(super) async fn closed(&self) {
+        self.until(&self.ordered, |state| state.is_closed).await;
+    }
+
+    /// Waits until this member is leaving, and no message is left. Cancel-safe.
+    pub(super) async fn drained(&self) {
+        self.until(&self.wake, |state| state.is_closed && state.mailbox.is_empty()).await;
+    }
+
+    /// Waits until the next attempt to start must not wait for its turn, or will not happen. Cancel-safe.
+    pub(super) async fn needs_no_turn(&self, is_wanted: bool) {
+        // A `start` that waits for this entity passes its own turn on.
+        let is_urgent = |state: &SlotState| state.is_closed || state.is_awaited_by_start;
+        self.until(&self.wake, |it| is_urgent(it) || (it.mailbox.is_empty() && !is_wanted)).await;
+    }
+
+    async fn until(&self, changed: &Notify, condition: impl Fn(&SlotState) -> bool) {
+        loop {
+            let changed = changed.notified();
+            if condition(&self.state.lock()) {
+                return;
+            }
+            changed.await;
         }
     }
 
-    pub(super) fn begin(&self, fence: u64, order: Order) {
-        self.state.lock().instance = Some((fence, order));
+    pub(super) fn begin(&self, fence: u64) {
+        let mut state = self.state.lock();
+        let order = if state.is_closed { Order::Finish } else { Order::Serve };
+        state.instance = Some((fence, order));
+        state.is_awaited_by_start = false;
+    }
+
+    pub(super) fn note_started(&self) {
+        self.state.lock().has_started = true;
+    }
+
+    /// Whether an abort would cost an instance its `post_stop`.
+    pub(super) fn has_state(&self) -> bool {
+        let state = self.state.lock();
+        state.has_started && state.instance.is_some_and(|(_, order)| order != Order::Abort)
+    }
+
+    /// Lets the instances finish the mailbox and stop.
+    pub(super) fn close(&self) {
+        self.state.lock().is_closed = true;
+        self.give_order(Order::Finish);
+        self.wake.notify_one();
+    }
+
+    /// If it was unlisted, the caller has to list it under `now`.
+    pub(super) fn begin_idleness(&self, now: Instant) -> Idleness {
+        let mut state = self.state.lock();
+        state.idle_since.get_or_insert(now);
+        if state.listed.is_some() {
+            return Idleness::Listed;
+        }
+        state.idle_since = Some(now);
+        state.listed = Some(now);
+        Idleness::Unlisted
+    }
+
+    /// The time under which it belongs in the list. `None` if it is not idle.
+    pub(super) fn relist(&self) -> Option<Instant> {
+        let mut state = self.state.lock();
+        let is_idle = state.mailbox.is_empty() && matches!(state.instance, Some((_, Order::Serve)));
+        state.listed = state.idle_since.filter(|_| is_idle);
+        state.listed
+    }
+
+    pub(super) fn unlist(&self) -> Option<Instant> {
+        self.state.lock().listed.take()
     }
 
     /// Returns the instance's last order.
     pub(super) fn end(&self) -> Option<Order> {
-        self.state.lock().instance.take().map(|(_, order)| order)
+        let mut state = self.state.lock();
+        state.has_started = false;
+        state.idle_since = None;
+        self.ordered.notify_waiters();
+        state.instance.take().map(|(_, order)| order)
     }
 
     /// `None` if no instance is running.
@@ -150,9 +260,7 @@ impl Slot {
         *given = order.max(*given);
         drop(state);
         self.wake.notify_one();
-        if order == Order::Abort {
-            self.aborted.notify_waiters();
-        }
+        self.ordered.notify_waiters();
         true
     }
 }

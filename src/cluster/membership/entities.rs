@@ -38,8 +38,10 @@ impl Cluster {
     /// # }
     /// ```
     ///
-    /// If `start` fails or panics, it is called again after a pause that grows from 0.1 to 5 s. From the sixth failure on, which is
-    /// after 3 s, the waiting messages are reported to their senders with its error.
+    /// If `start` fails or panics, it is called again after a pause that grows from about 0.1 to 5 s. From the sixth failure on, which is
+    /// after about 3 s, the waiting messages are reported to their senders with its error. If many starts fail slowly, as with an overloaded
+    /// store, only a few are repeated at a time until they succeed. A start is cancelled after the [`hook_timeout`](EntityKind::hook_timeout),
+    /// and the second time the messages are reported.
     ///
     /// The node owns `start`, so one that captures this `Cluster` keeps it alive until the membership ends.
     ///
@@ -65,7 +67,7 @@ impl Cluster {
     }
 
     /// Declares a singleton: an [entity](Self::entities) of which the cluster has only one. It starts without a message, and is never
-    /// stopped for being idle. It runs on any of the members that have made this call, and not always on the oldest.
+    /// stopped for being idle. It runs on the oldest of the members that have made this call, so a member that joins never takes it.
     ///
     /// # Errors
     /// [`EntityError`]: the name is invalid, or this node hosts it already.

@@ -12,6 +12,7 @@ use super::Removal;
 use super::protocol::{Membership, ProcessId, Stage, Time};
 use super::tenure::Tenure;
 use crate::cluster::entities::{Handover, Region};
+use crate::telemetry::event::Interruption;
 use crate::util::standby::time::sleep_until;
 use crate::util::tasks::BoxFuture;
 
@@ -129,9 +130,8 @@ impl Hosting {
         match membership.stage {
             Stage::Outside => return,
             Stage::Member | Stage::Leaving { .. } | Stage::Left { .. } => {}
-            Stage::Removed { .. }
-            | Stage::Ended { removal: Removal::Left | Removal::ShutDown, .. } => self.end(true),
-            Stage::Ended { .. } => self.end(false),
+            Stage::Removed { .. } => self.end(Removal::Left),
+            Stage::Ended { removal, .. } => self.end(removal),
         }
         let view = membership.view.as_ref().map(|view| view.number);
         if view != self.view
@@ -158,9 +158,12 @@ impl Hosting {
         }
     }
 
-    fn end(&mut self, has_left: bool) {
+    fn end(&mut self, removal: Removal) {
         if !std::mem::replace(&mut self.has_ended, true) {
-            self.region.on_membership_ended(has_left);
+            let has_left = matches!(removal, Removal::Left | Removal::ShutDown);
+            let cause = if has_left { Interruption::ShutDown } else { Interruption::LeaseLost };
+            self.region.explain_end(&removal);
+            self.region.on_membership_ended(has_left, cause);
         }
     }
 }
@@ -168,6 +171,8 @@ impl Hosting {
 /// The node's runtime may end without a word.
 impl Drop for Hosting {
     fn drop(&mut self) {
-        self.end(false);
+        if !self.has_ended {
+            self.region.on_membership_ended(false, Interruption::ShutDown);
+        }
     }
 }

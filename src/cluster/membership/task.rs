@@ -71,8 +71,10 @@ impl Driver {
         let last_gossip = self.transport.node().last_gossip.subscribe();
         // A shutdown waits for this while entities and their messages can still move.
         let handover = self.transport.node().local_messages.subscribe();
+        // It reports the entities that the end of a shutdown interrupts.
+        let end = self.transport.node().delay_end();
         async move {
-            let _delays = (last_gossip, handover);
+            let _delays = (last_gossip, handover, end);
             let mut shutting_down = pin!(shutting_down);
             // Set if the membership ends as soon as the entities have moved.
             let mut ending = None;
@@ -88,6 +90,7 @@ impl Driver {
                     hosting,
                     abstention_file,
                     held_votes,
+                    region,
                     ..
                 } = &mut self;
                 let now = || tenure.clock.now();
@@ -130,6 +133,7 @@ impl Driver {
                         Some(Command::Suspend(time)) => tokio::time::sleep(time).await,
                         // The last handle was dropped, and the node may end with it.
                         None => {
+                            region.explain_end(&"this node has left the cluster, because its last `Cluster` handle was dropped");
                             ending.get_or_insert(Removal::Left);
                             hosting.hand_over(now(), membership);
                         }

@@ -3,6 +3,7 @@
 use std::mem::DropGuard;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::futures::OwnedNotified;
 
@@ -179,6 +180,11 @@ impl Mailboxes<'_> {
     pub(crate) async fn arrival(self, trace: &Trace) -> Result<Option<Incarnation>, CallError> {
         let outcome = trace.receipt.wait().await.clone();
         outcome.map_err(|lost| Unconfirmed::Lost(lost).into_error(self.0))
+    }
+
+    /// The smoothed RTT, or zero without a connection.
+    pub(crate) fn round_trip(self) -> Duration {
+        self.0.core.rtt()
     }
 
     /// `None` if all messages to `target` are settled. Otherwise notified when that may have changed, unless some wait for its window.

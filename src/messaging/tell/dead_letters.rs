@@ -63,10 +63,17 @@ impl DeadLetter<'_> {
     /// repeat succeeds if the peer becomes reachable. Otherwise it comes back once more after
     /// [`retention`](crate::ConfigBuilder::retention), so stop when the peer has left your cluster.
     ///
+    /// It is also true if an entity has not taken the message because it cannot start, has moved, or its owner lacks memory. Such a repeat
+    /// may come back at once, so pause before it.
+    ///
     /// This is false for all other letters, whose repeat could be handled twice or come back at once. For example, the tell is too
     /// large, its actor has stopped, the peer cannot decode it or refuses it, or this node is shutting down.
     pub fn is_retryable(&self) -> bool {
-        !self.sent && matches!(self.reason, LostReason::Expired | LostReason::PeerRestarted)
+        match self.reason {
+            _ if self.sent => false,
+            LostReason::Expired | LostReason::PeerRestarted => true,
+            _ => matches!(self.cause, Some(CallError::Unavailable(_) | CallError::TooMany)),
+        }
     }
 }
 

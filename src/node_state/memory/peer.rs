@@ -66,6 +66,12 @@ impl PeerMemory {
         })
     }
 
+    /// A new holder for the entities that run on this peer, which is the node itself.
+    pub(crate) fn for_entities(&self) -> Arc<Holder> {
+        let name = Name { what: "entities on", peer: Arc::clone(&self.address), method: None };
+        Holder::new(&self.account, Need::Urgent, name)
+    }
+
     /// A new holder for the requests or the responses of one `method`.
     pub(crate) fn for_method(&self, what: &'static str, method: &str) -> Arc<Holder> {
         let name = Name { what, peer: Arc::clone(&self.address), method: Some(method.into()) };

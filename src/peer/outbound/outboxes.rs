@@ -25,6 +25,7 @@ use crate::telemetry::stats::Lost;
 use crate::util::sync::{Mutex, MutexGuard};
 use crate::wire::frame::{self, PREFIX, RemoteTellRef, TellDecoder, next_frame};
 use crate::wire::lane::TargetHash;
+use crate::wire::mailbox::note_wait;
 
 /// A window is the free part of the budget divided by this.
 const WINDOW_DIVISOR: usize = 8;
@@ -153,8 +154,12 @@ impl Outboxes {
         let mut state = self.lock();
         while let Some(target) = state.opened.pop_first() {
             while state.has_window(target)
-                && let Some(Held { frames, count, trace, .. }) = state.remove(target, 0)
+                && let Some(Held { mut frames, count, trace, since, .. }) = state.remove(target, 0)
             {
+                // Only an ask has a trace.
+                if trace.is_some() {
+                    note_wait(&mut frames, since.elapsed());
+                }
                 state.issue(Ticket { target, bytes: frames_in_mailbox(count, frames.len()) });
                 let batch = Batch { frames: without_slack(frames), count };
                 let first = next_frame(&mut &batch.frames[..])

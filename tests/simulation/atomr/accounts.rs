@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::time::Duration;
 
 use cluster_quic::atomr::{
@@ -14,10 +15,14 @@ use kit::Random;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
+use super::puppets::{MS, Store};
 use super::secs;
 use super::world::World;
 
 const ASK_TIMEOUT: Duration = secs(30);
+
+/// The key that clients [keep asking](keep_asking).
+const HOT: &str = "hot";
 
 #[derive(Default)]
 pub(super) struct Ledger {
@@ -32,6 +37,16 @@ pub(super) struct Ledger {
     /// The last message that each entity has taken from each sender.
     last: BTreeMap<(String, usize), usize>,
     is_over: bool,
+    /// Each start loads from it.
+    pub(super) store: Store,
+    /// Whether the next of these hooks hangs.
+    pub(super) start_hangs: bool,
+    pub(super) post_stop_hangs: bool,
+    /// Whether the next handler of the [hot account](keep_asking) stalls.
+    pub(super) stalls: bool,
+    /// Whether each of its clients has got a reply, with the time at which the client has begun.
+    hot_clients: Vec<(Instant, bool)>,
+    is_hot_over: bool,
     /// Of each process that was [started](start).
     references: BTreeMap<usize, Vec<EntityRef<Job>>>,
 }
@@ -98,8 +113,16 @@ impl Job {
 
     /// Notes a failure in the ledger.
     pub(super) fn ask(self, to: &EntityRef<Self>) -> impl Future<Output = Option<usize>> + use<> {
+        self.ask_within(to, ASK_TIMEOUT)
+    }
+
+    fn ask_within(
+        self,
+        to: &EntityRef<Self>,
+        timeout: Duration,
+    ) -> impl Future<Output = Option<usize>> + use<> {
         let id = self.id;
-        let ask = to.ask(|reply| Self { reply: Some(reply), ..self }, ASK_TIMEOUT);
+        let ask = to.ask(|reply| Self { reply: Some(reply), ..self }, timeout);
         async move { ask.await.inspect_err(|error| report(id, error.is_unhandled())).ok() }
     }
 }
@@ -149,7 +172,7 @@ impl Account {
         process: usize,
     ) -> Result<Self, StartFailure> {
         let (path, fence) = (instance.self_ref().path().to_owned(), instance.fence());
-        ledger(|ledger| {
+        let account = ledger(|ledger| {
             let live = ledger.lives.iter().filter(|life| life.path == path);
             if let Some(other) =
                 live.filter_map(|life| life.instance.as_ref()).find(|it| it.has_lease())
@@ -170,8 +193,13 @@ impl Account {
                 has_run_hook: false,
                 instance,
             });
-            Ok(Self { path, process, life: ledger.lives.len() - 1 })
-        })
+            Self { path, process, life: ledger.lives.len() - 1 }
+        });
+        if ledger(|ledger| std::mem::take(&mut ledger.start_hangs)) {
+            pending::<()>().await;
+        }
+        ledger(|ledger| ledger.store.load(secs(1))).await?;
+        Ok(account)
     }
 
     fn check_fence(&self, instance: &Instance<Self>) {
@@ -198,6 +226,9 @@ impl Entity for Account {
                 ledger.violations.push(format!("message {} to {instance:?} was overtaken", job.id));
             }
         });
+        if instance.key() == HOT && ledger(|ledger| std::mem::take(&mut ledger.stalls)) {
+            sleep(secs(3)).await;
+        }
         if !job.work.is_zero() {
             sleep(job.work).await;
         }
@@ -210,6 +241,9 @@ impl Entity for Account {
 
     async fn post_stop(&mut self, instance: &Instance<Self>) {
         self.check_fence(instance);
+        if ledger(|ledger| std::mem::take(&mut ledger.post_stop_hangs)) {
+            pending::<()>().await;
+        }
         sleep(Duration::from_millis(20)).await;
         ledger(|ledger| ledger.lives[self.life].has_run_hook = true);
     }
@@ -227,7 +261,7 @@ pub(super) fn declare(world: &World, process: usize, kind: impl Into<EntityKind>
 }
 
 /// Lets a process host accounts and a singleton, and send to them at random, with pauses of up to `pause`.
-pub(super) fn start(world: &mut World, process: usize, pause: Duration) {
+pub(super) fn start(world: &mut World, process: usize, pause: Duration) -> Entities<Job> {
     let mut random = Random::new(!(process as u64));
     let accounts = declare(world, process, EntityKind::new("account").idle_timeout(secs(3)));
     let singleton =
@@ -249,6 +283,35 @@ pub(super) fn start(world: &mut World, process: usize, pause: Duration) {
             sleep(random.millis(1, pause.as_millis() as u64)).await;
         }
     });
+    accounts
+}
+
+/// Keeps one account 60 % busy, with clients that give up after a second and try once more.
+pub(super) fn keep_asking(world: &mut World, process: usize, accounts: &Entities<Job>) {
+    let hot = accounts.get(HOT).unwrap();
+    world.processes[process].tasks.spawn(async move {
+        while !ledger(|ledger| ledger.is_hot_over) {
+            let (hot, began) = (hot.clone(), Instant::now());
+            let ask = move || Job::new(process, 120 * MS).ask_within(&hot, secs(1));
+            tokio::spawn(async move {
+                let has_reply = ask().await.is_some() || ask().await.is_some();
+                ledger(|ledger| ledger.hot_clients.push((began, has_reply)));
+            });
+            sleep(200 * MS).await;
+        }
+    });
+}
+
+/// The clients of the hot account that begin in the next 2 s all get a reply. There are no further ones.
+pub(super) async fn check_hot_account(world: &World) {
+    let from = Instant::now();
+    sleep(secs(2)).await;
+    ledger(|ledger| ledger.is_hot_over = true);
+    sleep(secs(3)).await;
+    let clients =
+        ledger(|ledger| Vec::from_iter(ledger.hot_clients.extract_if(.., |it| it.0 >= from)));
+    let is_served = !clients.is_empty() && clients.iter().all(|(_, has_reply)| *has_reply);
+    assert!(is_served, "the hot account has not recovered: {clients:?}\n{}", world.describe());
 }
 
 /// Each message was handled at most once and in order, or else reported, and each key has had one instance at a time.

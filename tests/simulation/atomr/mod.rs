@@ -7,13 +7,14 @@
 //! * `world` starts nodes, and checks what must hold at every moment. `log` has what each node has published.
 //! * `cluster`, `founding`, `supervised`, `admission`, `formats` and `daemons` have single scenarios of membership, and
 //!   `actors`, `asks`, `fates`, `lifecycle`, `mailboxes` and `watches` those of actors.
-//! * `entities` and `moves` have those of entities, whose `accounts` keep a ledger.
+//! * `entities` and `moves` have those of entities, whose `accounts` keep a ledger. `overload`, `hooks` and `causes` put `puppets` under stress.
 //! * `schedules` draws random scenarios, in which actors run a `workload` beside the accounts.
 
 mod accounts;
 mod actors;
 mod admission;
 mod asks;
+mod causes;
 mod cluster;
 mod daemons;
 mod entities;
@@ -21,11 +22,14 @@ mod fates;
 mod fences;
 mod formats;
 mod founding;
+mod hooks;
 mod lifecycle;
 mod log;
 mod mailboxes;
 mod moves;
+mod overload;
 mod partitions;
+mod puppets;
 mod schedules;
 mod supervised;
 mod watches;

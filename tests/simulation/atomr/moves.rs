@@ -70,7 +70,7 @@ fn joins_leaves_and_shutdowns_lose_nothing() {
     repeat("joins_leaves_and_shutdowns", 6, async |seed| {
         let link = Link::new().delay(MS * [1, 5, 40][seed as usize % 3]);
         let mut world = formed(seed, 4, link).await;
-        (0..4).for_each(|process| accounts::start(&mut world, process, 20 * MS));
+        (0..4).for_each(|process| _ = accounts::start(&mut world, process, 20 * MS));
         world.run(secs(2)).await;
         for host in 4..8 {
             let process = world.start(host, CLUSTER).await;
@@ -342,7 +342,7 @@ async fn two_crash_and_one_leaves(seed: u64, size: usize) {
     for host in 3..size {
         world.start_now(host, CLUSTER).await;
     }
-    (0..size).for_each(|process| accounts::start(&mut world, process, 200 * MS));
+    (0..size).for_each(|process| _ = accounts::start(&mut world, process, 200 * MS));
     world.settle(secs(20)).await;
     world.run(secs(3)).await;
     let owners = ledger(|ledger| {
@@ -399,7 +399,10 @@ fn order_holds_when_an_entity_with_a_backlog_moves_in_the_second_of_two_changes(
 #[test]
 fn messages_outlast_a_backlog_that_is_longer_than_retention() {
     repeat("messages_outlast", 2, async |seed| {
-        let (mut world, all) = bank(seed, 3).await;
+        let mut world = formed(seed, 3, Link::new()).await;
+        let kind = EntityKind::new("account").hook_timeout(secs(90));
+        let all = [0, 1, 2].map(|process| accounts::declare(&world, process, kind.clone()));
+        world.run(secs(2)).await;
         let to = owned_by(&all[0], 2).await.remove(0);
         to.tell(Job::new(0, secs(70)));
         to.tell(Job::new(0, Duration::ZERO));

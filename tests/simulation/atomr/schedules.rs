@@ -1,5 +1,6 @@
 //! Random schedules of joins, leaves, crashes, crash loops, rollouts, wrong clocks, pauses, suspends, partitions and partial DNS
-//! answers, beside a backlog of tells a [workload](super::workload) of actors, and [entities](super::accounts).
+//! answers, beside a backlog of tells a [workload](super::workload) of actors, and [entities](super::accounts). Those have stalls under
+//! load, hooks that hang, and a slow store.
 //!
 //! [`World`] checks removals, events and that no two processes are the oldest.
 //! A supervisor restarts each process that is removed. Half of the schedules spare a
@@ -15,6 +16,7 @@ use cluster_quic::simulation::Link;
 use kit::{Random, seeds};
 use tokio::time::Instant;
 
+use super::accounts::ledger;
 use super::world::{CLUSTER, Recipe, World, address};
 use super::{accounts, secs, workload};
 
@@ -37,6 +39,11 @@ enum Action {
     Heal(Vec<(usize, usize)>),
     /// Notes that these hosts are the ones that are cut off, for this time.
     Disturb(Vec<usize>, Duration),
+    /// The store takes so long for each load.
+    SetLoadTime(Duration),
+    HangStart,
+    HangPostStop,
+    StallHotAccount,
 }
 
 #[derive(Debug)]
@@ -75,8 +82,26 @@ impl Schedule {
             let at = random.millis(0, span);
             schedule.add_fault(random, at);
         }
+        for _ in 0..random.between(0, 4) {
+            let at = random.millis(0, span);
+            schedule.add_stress(random, at);
+        }
         schedule.actions.sort_by_key(|(at, _)| *at);
         schedule
+    }
+
+    fn add_stress(&mut self, random: &mut Random, at: Duration) {
+        let action = match random.below(4) {
+            0 => {
+                self.actions
+                    .push((at + random.millis(1_000, 20_000), Action::SetLoadTime(Duration::ZERO)));
+                Action::SetLoadTime(random.millis(100, 1_500))
+            }
+            1 => Action::HangStart,
+            2 => Action::HangPostStop,
+            _ => Action::StallHotAccount,
+        };
+        self.actions.push((at, action));
     }
 
     fn add_fault(&mut self, random: &mut Random, at: Duration) {
@@ -188,7 +213,10 @@ impl Run {
         let process = self.world.start_now(host, self.recipe).await;
         if matches!(self.recipe, Recipe::Cluster(_)) {
             workload::start(&mut self.world, process, self.hosts);
-            accounts::start(&mut self.world, process, secs(1));
+            let accounts = accounts::start(&mut self.world, process, secs(1));
+            if host == 0 {
+                accounts::keep_asking(&mut self.world, process, &accounts);
+            }
         }
         if host == self.backlog.0 {
             let (node, to) = (self.world[process].node.clone(), address(self.backlog.1));
@@ -212,13 +240,17 @@ impl Run {
             | Action::Answer(host, _) => (vec![*host], Duration::ZERO),
             Action::Pause(host, time) | Action::Suspend(host, time) => (vec![*host], *time),
             Action::Disturb(hosts, time) => (hosts.clone(), *time),
-            Action::SetClockBack(_) | Action::Break(_) | Action::Heal(_) => Default::default(),
+            _ => Default::default(),
         };
         for host in disturbed {
             self.calm_since[host] = self.calm_since[host].max(Instant::now() + time);
         }
         match *action {
             Action::Disturb(..) => {}
+            Action::SetLoadTime(time) => ledger(|ledger| ledger.store.set_query_time(time)),
+            Action::HangStart => ledger(|ledger| ledger.start_hangs = true),
+            Action::HangPostStop => ledger(|ledger| ledger.post_stop_hangs = true),
+            Action::StallHotAccount => ledger(|ledger| ledger.stalls = true),
             Action::Start(host) => {
                 self.without_memory.insert(host);
                 self.start(host).await;
@@ -378,6 +410,10 @@ async fn run(seed: u64, recipe: Recipe) {
         run.run_until(begin + *at, schedule.spared).await;
         run.apply(action).await;
     }
+    // No fault begins after the last action.
+    ledger(|ledger| {
+        (ledger.start_hangs, ledger.post_stop_hangs, ledger.stalls) = Default::default()
+    });
     workload::stop_sending();
     accounts::stop_sending();
     run.run_until(Instant::now() + founding + secs(60), schedule.spared).await;
@@ -386,6 +422,7 @@ async fn run(seed: u64, recipe: Recipe) {
     let oldest = BTreeSet::from_iter(running.iter().map(|process| world[*process].oldest()));
     assert_eq!(oldest.len(), 1, "{}", world.describe());
     assert!(world[oldest.first().unwrap().unwrap()].cluster().is_oldest());
+    accounts::check_hot_account(world).await;
     workload::check(&mut run.world, schedule.spared).await;
     accounts::check(&run.world);
     accounts::check_all_are_served(&run.world).await;

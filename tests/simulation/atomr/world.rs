@@ -15,7 +15,7 @@ use atomr_cluster::{
 use atomr_core::actor::{ActorSystem, Address as AtomrAddress};
 use cluster_quic::atomr::{Cluster, ClusterBuilder, Removal, down_lost_members, join_through};
 use cluster_quic::simulation::{Link, Simulation};
-use cluster_quic::{Address, ClusterTransport, Config, RecordingSink};
+use cluster_quic::{Address, ClusterTransport, Config, ConfigBuilder, RecordingSink};
 use futures_util::FutureExt;
 use kit::Random;
 use tokio::task::JoinSet;
@@ -163,6 +163,8 @@ pub(super) struct World {
     pub(super) next_incarnation: Option<u64>,
     /// The time for `down_lost_members`.
     pub(super) down_after: Duration,
+    /// Changes the settings of each further node.
+    pub(super) configure: fn(ConfigBuilder) -> ConfigBuilder,
     /// Runs on each node before it joins.
     pub(super) prepare: fn(&ClusterTransport),
     /// Restarts each process with this recipe, 2 s after its removal.
@@ -196,6 +198,7 @@ impl World {
             checks_daemons: false,
             next_incarnation: None,
             down_after: secs(60),
+            configure: |config| config,
             prepare: |_| {},
             supervisor: None,
             is_beyond_limit: false,
@@ -279,7 +282,7 @@ impl World {
 
     pub(super) async fn start_now(&mut self, host: usize, recipe: Recipe) -> usize {
         let number = self.processes.len();
-        let mut config = Config::builder("sys");
+        let mut config = (self.configure)(Config::builder("sys"));
         if let Some(incarnation) = self.next_incarnation.take() {
             config = config.incarnation(incarnation);
         }

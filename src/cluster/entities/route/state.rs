@@ -11,6 +11,7 @@ use crate::cluster::entities::link::{Link, is_reachable};
 use crate::error::CallError;
 use crate::messaging::mailbox::Trace;
 use crate::peer::Peer;
+use crate::wire::address::Incarnation;
 use crate::wire::mailbox::AskHeader;
 
 #[derive(Default)]
@@ -29,6 +30,8 @@ pub(in crate::cluster::entities) struct RouteState {
     pub(super) orphaned_since: Option<Instant>,
     /// Whether an actor has waited in vain for room among the held messages.
     pub(in crate::cluster::entities) is_stalled: bool,
+    /// Whether the entity itself has asked, and that step of it is still running.
+    pub(super) is_paused: bool,
     pub(super) has_task: bool,
     /// The asks that wait for their reply, by their number.
     pub(super) asks: BTreeMap<u64, watch::Sender<Progress>>,
@@ -38,14 +41,19 @@ pub(in crate::cluster::entities) struct RouteState {
 #[derive(Clone)]
 pub(in crate::cluster::entities) enum Progress {
     Held,
-    Sent(Peer, Arc<Trace>),
+    Sent {
+        owner: Peer,
+        trace: Arc<Trace>,
+        /// The last process at the owner's address that the cluster had removed by then.
+        removed_before: Option<Incarnation>,
+    },
     Lost(CallError),
 }
 
 impl RouteState {
     /// Whether held messages wait behind earlier ones, and not for an owner.
-    pub(in crate::cluster::entities) fn has_reachable_owner(&self) -> bool {
-        self.link.as_ref().is_some_and(|link| is_reachable(&link.peer))
+    pub(in crate::cluster::entities) fn is_behind_others(&self) -> bool {
+        self.is_paused || self.link.as_ref().is_some_and(|link| is_reachable(&link.peer))
     }
 
     pub(in crate::cluster::entities) fn is_open(&self, link: &Arc<Link>) -> bool {

@@ -1,0 +1,210 @@
+//! One instance of an entity, from its first message to its `post_stop`.
+
+use std::any::{Any, type_name};
+use std::mem::DropGuard;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::{Pin, pin};
+use std::time::Duration;
+
+use atomr_core::supervision::{Directive, PanicPayload};
+use futures_util::FutureExt;
+use tokio::task::coop;
+use tokio::time::{Instant, sleep};
+
+use super::Region;
+use super::caller::Caller;
+use super::delivery::{Delivery, send_back};
+use super::durations::Durations;
+use super::entity::{Entity, Instance};
+use super::slot::{Next, Order};
+use crate::cluster::actors::checks::compare_types;
+use crate::messaging::mailbox::{Backlog, Fate};
+use crate::telemetry::event::Interruption;
+use crate::util::tasks::after;
+use crate::util::text::{MAX_ERROR_BYTES, escape_truncated};
+use crate::wire::mailbox::Return;
+
+/// How an instance has ended.
+#[derive(Clone, Copy)]
+pub(super) enum End {
+    Stopped,
+    /// It has stopped itself before its first message, although one waits.
+    Quit,
+    Panicked {
+        /// Whether it had finished another message.
+        has_served: bool,
+    },
+    Interrupted(Interruption),
+    /// By [`Order::Abort`], whose giver reports it.
+    Aborted,
+}
+
+enum Unfinished {
+    Panicked(Box<dyn Any + Send>),
+    Cancelled,
+}
+
+pub(super) async fn serve<E: Entity>(
+    mut entity: E,
+    instance: Instance<E>,
+    idle_timeout: Duration,
+    hook_timeout: Duration,
+) -> End {
+    let Instance { region, slot, fence, .. } = &instance;
+    let host = &region.host;
+    let mut has_served = false;
+    let mut durations = Durations::default();
+    // When the last handler has ended, unless the entity has been idle since.
+    let mut last_end = None;
+    // Postponing a timer takes no lock, unlike starting one.
+    let mut idle = pin!(sleep(idle_timeout));
+    loop {
+        coop::consume_budget().await;
+        // Nothing waits between this check and the handler.
+        host.until(|| host.has_lease()).await;
+        let delivery = match slot.next() {
+            Some(Next::Message(delivery)) => delivery,
+            Some(Next::Stop) => break,
+            None => {
+                durations = Durations::default();
+                let now = last_end.take().unwrap_or_else(Instant::now);
+                if idle_timeout != Duration::MAX {
+                    host.residents.on_idle(slot, *fence, now);
+                }
+                idle.as_mut().reset(after(idle_timeout));
+                tokio::select! {
+                    biased;
+                    () = slot.woken() => {}
+                    () = &mut idle => { slot.give_order(Order::Finish); }
+                }
+                continue;
+            }
+        };
+        if is_too_late(region, &delivery, &durations) {
+            send_back(region, &slot.path, [delivery], Some(Return::Expired));
+            continue;
+        }
+        let began = last_end.unwrap_or_else(Instant::now);
+        let outcome = handle(&mut entity, &instance, delivery, began, hook_timeout).await;
+        let took = *last_end.insert(Instant::now()) - began;
+        durations.push(took);
+        // That was no accident, because the next handler may wait for the same entity.
+        if Caller::end_step() {
+            durations.push(took);
+        }
+        match outcome {
+            Ok(()) => {}
+            Err(Unfinished::Cancelled) => {
+                // Each further message could take as long.
+                send_back(region, &slot.path, slot.take_all(), None);
+                return End::Interrupted(Interruption::HandlerTimedOut);
+            }
+            Err(Unfinished::Panicked(panic)) => {
+                let panic = text_of(&*panic);
+                if region.node.may_log(std::time::Instant::now()) {
+                    let panic = escape_truncated(&panic, MAX_ERROR_BYTES);
+                    tracing::error!(entity = ?slot.path, %panic, "an entity has panicked");
+                }
+                match entity.supervisor_strategy().decide(&panic) {
+                    Directive::Restart => {
+                        Caller::explain_stop("it has panicked");
+                        return End::Panicked { has_served };
+                    }
+                    Directive::Stop | Directive::Escalate => instance.stop(),
+                    _ => {}
+                }
+            }
+        }
+        has_served = true;
+    }
+    Caller::explain_stop(match slot.order() {
+        Some(Order::Abort) => return End::Aborted,
+        Some(Order::Move) => "it has moved to another member, or needs a new fencing number",
+        Some(Order::Stop) => "it has called `stop`, or its supervisor strategy has",
+        _ if host.is_closed() => "its member is leaving",
+        _ => "it was idle",
+    });
+    if host.hook_timer.run(hook_timeout, pin!(entity.post_stop(&instance))).await.is_none() {
+        return End::Interrupted(Interruption::PostStopTimedOut);
+    }
+    let has_quit = !has_served && slot.order() == Some(Order::Stop) && slot.bytes() > 0;
+    if has_quit { End::Quit } else { End::Stopped }
+}
+
+/// Whether `delivery` is an ask whose reply would come after its deadline.
+fn is_too_late(region: &Region, delivery: &Delivery, durations: &Durations) -> bool {
+    let Some(time_left) = delivery.time_left() else { return false };
+    // The asker's clock has also run while the message was on its way.
+    let needed = durations.expected().map(|handler| handler + delivery.round_trip(region));
+    time_left.is_zero() || Some(time_left) < needed
+}
+
+async fn handle<E: Entity>(
+    entity: &mut E,
+    instance: &Instance<E>,
+    delivery: Delivery,
+    now: Instant,
+    hook_timeout: Duration,
+) -> Result<(), Unfinished> {
+    let Instance { region, slot, .. } = instance;
+    let expected = type_name::<E::Msg>();
+    let got = &*delivery.manifest;
+    let decoded = match compare_types(expected, got) {
+        Some(sender) => {
+            let decode = || region.actors.decode(sender, &delivery.message, delivery.age(now));
+            catch_unwind(AssertUnwindSafe(decode))
+                .unwrap_or_else(|_| Err("the decoder has panicked".into()))
+        }
+        None => Err(format!("the entity expects `{expected}`, but received `{got}`")),
+    };
+    let message = match decoded {
+        Ok(message) => message,
+        Err(error) => {
+            let error = escape_truncated(&error, MAX_ERROR_BYTES);
+            send_back(region, &slot.path, [delivery], Some(Return::Undecodable(&error)));
+            return Ok(());
+        }
+    };
+    drop(delivery.message);
+    // The instance may be aborted at an await of its handler.
+    let deferral = DropGuard::new(delivery.deferral, |deferral| deferral.settle(Fate::Interrupted));
+    let handler = AssertUnwindSafe(async { entity.handle(instance, message).await });
+    let mut handler = pin!(handler.catch_unwind());
+    let handled = tokio::select! {
+        biased;
+        handled = &mut handler => Some(handled),
+        () = slot.closed() => Box::pin(finish_in_time(region, hook_timeout, handler)).await,
+    };
+    region.node.note_progress();
+    handled.ok_or(Unfinished::Cancelled)?.map_err(Unfinished::Panicked)?;
+    DropGuard::dismiss(deferral).settle(Fate::Handled);
+    Ok(())
+}
+
+/// Runs a `handler` whose member is leaving. `None` if it has to be cancelled.
+async fn finish_in_time<F: Future>(
+    region: &Region,
+    hook_timeout: Duration,
+    mut handler: Pin<&mut F>,
+) -> Option<F::Output> {
+    match region.host.hook_timer.run(hook_timeout, handler.as_mut()).await {
+        // A shutdown has a deadline of its own.
+        None if !region.node.is_running() => Some(handler.await),
+        None => {
+            Caller::explain_stop(
+                "its member is leaving, and has cancelled the handler after `hook_timeout`",
+            );
+            None
+        }
+        handled => handled,
+    }
+}
+
+/// As atomr passes it to a strategy.
+pub(super) fn text_of(panic: &(dyn Any + Send)) -> String {
+    if let Some(payload) = panic.downcast_ref::<PanicPayload>() {
+        return payload.to_wire();
+    }
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("actor panic").into()
+}
