@@ -111,6 +111,7 @@ impl Driver {
                         exchange.on_tick();
                         // Like lost ones, they are repeated.
                         held_votes.clear();
+                        abstention_file.on_tick();
                         if progress.has_stopped(transport.node(), membership.own.lease) {
                             membership.on_application_stopped(now());
                         }
@@ -164,7 +165,10 @@ impl Driver {
                 self.send(&seeds);
             }
             // Its farewell is a vote too.
-            while !self.transport.node().is_closing() && !self.abstention_file.follow(None) {
+            while !self.transport.node().is_closing()
+                && !self.abstention_file.follow(None)
+                && self.abstention_file.is_writing()
+            {
                 tokio::select! {
                     biased;
                     _ = self.transport.node().closing() => {}
