@@ -237,6 +237,9 @@ impl Region {
         let (placement, mut running) = self.host.running_for_others();
         let is_cleared = placement.host_since.is_some() && running.is_empty();
         let cleared = BTreeSet::from_iter(placement.own.filter(|_| is_cleared));
+        let is_handing_over = placement.is_leaving() || !running.is_empty();
+        let slowest_hook_secs =
+            if is_handing_over { self.host.hook_timer.slowest_secs() } else { 0 };
         let mut handovers = Vec::new();
         for member in placement.others() {
             let to = member.process;
@@ -245,6 +248,7 @@ impl Region {
                 running: running.remove(&to).unwrap_or_default(),
                 is_flushed: !placement.leaving.contains(&to) || self.router.is_flushed(to),
                 cleared: cleared.clone(),
+                slowest_hook_secs,
             };
             handovers.push((to, handover));
         }
@@ -266,6 +270,7 @@ impl Region {
     }
 
     pub(crate) fn on_handover(&self, from: ProcessId, handover: Handover) {
+        self.host.hook_timer.on_slowest_of_other(handover.slowest_hook_secs);
         self.host.on_handover(from, handover);
     }
 
@@ -285,6 +290,7 @@ impl Region {
     /// The others have `agreement` to choose the view that moves its entities, and `patience` to settle messages.
     pub(crate) async fn hand_over(self: Arc<Self>, agreement: Duration, patience: Duration) {
         let Self { host, router, .. } = &*self;
+        router.begin_leaving();
         let has_moved = async {
             host.until(|| host.placement().host_since.is_none() || host.placement().is_leaving())
                 .await;

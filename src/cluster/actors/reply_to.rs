@@ -70,7 +70,7 @@ impl<R> ReplyTo<R> {
     /// How much longer the asker waits for the reply, or zero if it has given up. The time on the network is not subtracted.
     ///
     /// An actor that falls behind should skip the asks that have no time left. Otherwise it may never catch up with their retries. An
-    /// entity does that by itself.
+    /// entity skips its own asks by itself, but not a `ReplyTo` that was forwarded to it in a tell.
     #[doc(alias("deadline", "expired"))]
     pub fn time_left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())

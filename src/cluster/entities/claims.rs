@@ -45,6 +45,8 @@ pub(crate) struct Handover {
     pub(crate) is_flushed: bool,
     /// Hosts that run no entity of another member any more. A response also names others than its sender, which bridges a broken link.
     pub(crate) cleared: BTreeSet<ProcessId>,
+    /// How long the sender's slowest recent hook has taken, while it hands entities over. The receiver's hooks may queue behind those.
+    pub(crate) slowest_hook_secs: u64,
 }
 
 /// What a host knows about the entities that other members may still be running.
@@ -198,6 +200,7 @@ mod tests {
             ),
             is_flushed: true,
             cleared: BTreeSet::new(),
+            slowest_hook_secs: 0,
         }
     }
 

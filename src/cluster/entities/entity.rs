@@ -160,7 +160,7 @@ impl EntityKind {
     /// A `start` or a `post_stop` is cancelled after so long: 30 s by default. So is a handler whose member
     /// [leaves](crate::atomr::Cluster::leave). [`Event::EntitiesInterrupted`](crate::Event::EntitiesInterrupted) reports each.
     ///
-    /// Many entities may queue at one store. So the time of the slowest hook that has lately finished on the member is added.
+    /// Many entities may queue at one store. So the time of the slowest hook that has finished in the last minute is added.
     #[doc(alias("start_timeout", "stop_timeout", "activation_timeout"))]
     pub fn hook_timeout(self, hook_timeout: Duration) -> Self {
         Self { hook_timeout, ..self }

@@ -1,7 +1,8 @@
 //! [`HookTimer`]: cancels a hook that hangs, but not one that waits in a queue which is moving.
 //!
 //! When thousands of entities save at once, the last ones wait for minutes at their store. The hooks that finish show how long that wait
-//! is, and a hook gets its timeout on top of it. Kinds often share a store, so a node has one timer for all.
+//! is, and a hook gets its timeout on top of it. Kinds often share a store, so a node has one timer for all. So do
+//! members, which is why they tell each other that wait while entities move.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -11,11 +12,18 @@ use tokio::time::Instant;
 use crate::util::sync::Mutex;
 use crate::util::tasks::{has_passed, until};
 
+/// A hook counts for those that begin within this time after it has finished.
+const RECENT: Duration = Duration::from_mins(1);
+
 #[derive(Default)]
 pub(super) struct HookTimer {
-    /// Of the hooks that have finished lately.
-    slowest: Mutex<Option<Finished>>,
+    own: Slowest,
+    of_others: Slowest,
 }
+
+/// Of the hooks that have finished recently.
+#[derive(Default)]
+struct Slowest(Mutex<Option<Finished>>);
 
 #[derive(Clone, Copy)]
 struct Finished {
@@ -34,27 +42,39 @@ impl HookTimer {
         let mut deadline = began.checked_add(timeout);
         loop {
             if let Some(output) = until(deadline, hook.as_mut()).await {
-                self.note(began, timeout);
+                self.own.note(began.elapsed());
                 return Some(output);
             }
-            deadline = began.checked_add(timeout.saturating_add(self.usual_wait(began, timeout)));
+            let wait = self.own.seen_from(began).max(self.of_others.seen_from(began));
+            deadline = began.checked_add(timeout.saturating_add(wait));
             if has_passed(deadline) {
                 return None;
             }
         }
     }
 
-    fn note(&self, began: Instant, timeout: Duration) {
+    /// What this member tells the others. In whole seconds, so that it rarely changes.
+    pub(super) fn slowest_secs(&self) -> u64 {
+        self.own.seen_from(Instant::now()).as_secs()
+    }
+
+    pub(super) fn on_slowest_of_other(&self, secs: u64) {
+        self.of_others.note(Duration::from_secs(secs));
+    }
+}
+
+impl Slowest {
+    fn note(&self, took: Duration) {
         let at = Instant::now();
-        let took = at - began;
-        let mut slowest = self.slowest.lock();
-        if slowest.is_none_or(|it| took >= it.took || at - it.at > timeout) {
+        let mut slowest = self.0.lock();
+        if slowest.is_none_or(|it| took >= it.took || at - it.at > RECENT) {
             *slowest = Some(Finished { at, took });
         }
     }
 
-    fn usual_wait(&self, began: Instant, timeout: Duration) -> Duration {
-        let slowest = self.slowest.lock().filter(|it| began - it.at <= timeout);
+    /// For a hook that has begun at this time.
+    fn seen_from(&self, began: Instant) -> Duration {
+        let slowest = self.0.lock().filter(|it| began - it.at <= RECENT);
         slowest.map_or(Duration::ZERO, |it| it.took)
     }
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Region;
 use super::caller::Caller;
@@ -29,16 +29,34 @@ const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// After so many failed starts in a row, which take about 3 s, the messages in the mailbox return to their senders.
 const MAX_FAILURES: u32 = 6;
 
+/// Further failures change nothing.
+const MAX_COUNTED: u32 = MAX_FAILURES + 1;
+
 /// A start that times out counts as so many failures. So one that hangs once loses no message, and the second says why.
 const FAILURES_PER_TIMEOUT: u32 = MAX_FAILURES / 2;
 
-/// The pause of an entity that may be sending itself the messages on which it panics.
-const PANIC_PAUSE: Duration = Duration::from_millis(100);
+/// The least time from the start of an instance that panics to that of the next, because it may send itself such messages.
+const MIN_LIFE: Duration = Duration::from_millis(100);
+
+/// The same if it has handled another message, so that further ones do not wait long.
+const MIN_USEFUL_LIFE: Duration = Duration::from_millis(10);
 
 /// Why an instance has taken no message.
-enum NotStarted {
-    Failed(String),
-    TimedOut,
+struct NotStarted {
+    error: String,
+    /// It counts as so many failures.
+    weight: u32,
+}
+
+impl NotStarted {
+    fn failed(error: &str) -> Self {
+        Self { error: escape_truncated(error, MAX_ERROR_BYTES), weight: 1 }
+    }
+
+    fn timed_out(limit: Duration) -> Self {
+        let error = format!("it has taken longer than {limit:?}: raise `EntityKind::hook_timeout`");
+        Self { error, weight: FAILURES_PER_TIMEOUT }
+    }
 }
 
 struct Life<'a> {
@@ -49,6 +67,8 @@ struct Life<'a> {
     is_wanted: bool,
     /// The failed starts since an instance has last run.
     failures: u32,
+    /// The starts since then that it has skipped, and that would have failed.
+    skipped: u32,
     /// Set until an instance has started.
     attempts: Option<Attempts<'a>>,
 }
@@ -67,12 +87,14 @@ pub(super) fn spawn(region: &Region, kind: Arc<Kind>, slot: Arc<Slot>, memory: C
             slot: &slot,
             is_wanted,
             failures: 0,
+            skipped: 0,
             attempts: None,
         };
         while let Some(fence) = shared.host.admit(&slot, life.is_wanted).await {
-            if let Err(failure) = life.run_instance(fence).await {
+            let began = Instant::now();
+            if let Err(failure) = life.run_instance(fence, began).await {
                 // Boxed, because few entities need the memory for these waits.
-                Box::pin(life.back_off(failure)).await;
+                Box::pin(life.back_off(failure, began.elapsed())).await;
             }
         }
     };
@@ -80,11 +102,11 @@ pub(super) fn spawn(region: &Region, kind: Arc<Kind>, slot: Arc<Slot>, memory: C
 }
 
 impl Life<'_> {
-    async fn run_instance(&mut self, fence: u64) -> Result<(), NotStarted> {
+    async fn run_instance(&mut self, fence: u64, began: Instant) -> Result<(), NotStarted> {
         let Self { region, slot, .. } = *self;
         let host = &region.host;
         let first_later_arrival = host.next_arrival();
-        let started = self.start(fence).await;
+        let started = self.start(fence, began).await;
         Caller::end_step();
         let end = match started {
             Ok(Some(serving)) => self.serve(serving).await,
@@ -101,48 +123,48 @@ impl Life<'_> {
             self.kind.singleton.is_some() && (has_failed || order != Some(Order::Stop));
         match end {
             End::Quit => {
-                return Err(NotStarted::Failed(
-                    "it has stopped itself before its first message".into(),
-                ));
+                return Err(NotStarted::failed("it has stopped itself before its first message"));
             }
             // The messages that were there before this instance come to an end.
-            End::Panicked { has_served: false }
-                if !slot.has_arrival_before(first_later_arrival) =>
-            {
-                Box::pin(sleep(PANIC_PAUSE)).await;
+            End::Panicked { has_served } if !slot.has_arrival_before(first_later_arrival) => {
+                Box::pin(sleep_until(began + if has_served { MIN_USEFUL_LIFE } else { MIN_LIFE }))
+                    .await;
             }
             _ => {}
         }
         self.failures = 0;
+        self.skipped = 0;
         Ok(())
     }
 
     /// `None` if the instance is aborted meanwhile.
-    async fn start(&mut self, fence: u64) -> Result<Option<Serving>, NotStarted> {
+    async fn start(&mut self, fence: u64, began: Instant) -> Result<Option<Serving>, NotStarted> {
         let Self { region, kind, slot, .. } = *self;
         let mut attempts = self.attempts.take().unwrap_or_else(|| kind.retries.begin());
-        let began = Instant::now();
         Caller::begin_start();
-        let start = (kind.start)(Arc::clone(region), Arc::clone(slot), fence);
-        let start = pin!(AssertUnwindSafe(start).catch_unwind());
-        let outcome = tokio::select! {
-            biased;
-            () = slot.aborted() => return Ok(None),
-            outcome = region.host.hook_timer.run(kind.hook_timeout, start) => outcome,
+        // It owns the application's future, whose destructor may panic too.
+        let attempt = async {
+            let start = pin!((kind.start)(Arc::clone(region), Arc::clone(slot), fence));
+            tokio::select! {
+                biased;
+                () = slot.aborted() => Ok(None),
+                started = region.host.hook_timer.run(kind.hook_timeout, start) => match started {
+                    Some(started) => started.map(Some).map_err(|error| NotStarted::failed(&error)),
+                    None => {
+                        region.host.interruptions.note(slot, Interruption::StartTimedOut);
+                        Err(NotStarted::timed_out(kind.hook_timeout))
+                    }
+                },
+            }
         };
-        let failure = match outcome {
-            Some(Ok(Ok(serving))) => {
+        let failure = match AssertUnwindSafe(attempt).catch_unwind().await {
+            Ok(Ok(None)) => return Ok(None),
+            Ok(Ok(serving)) => {
                 attempts.on_success(began.elapsed());
-                return Ok(Some(serving));
+                return Ok(serving);
             }
-            Some(Ok(Err(error))) => NotStarted::Failed(error),
-            Some(Err(panic)) => {
-                NotStarted::Failed(format!("it has panicked: {}", text_of(&*panic)))
-            }
-            None => {
-                region.host.interruptions.note(slot, Interruption::StartTimedOut);
-                NotStarted::TimedOut
-            }
+            Ok(Err(failure)) => failure,
+            Err(panic) => NotStarted::failed(&format!("it has panicked: {}", text_of(&*panic))),
         };
         attempts.on_failure(began.elapsed());
         self.attempts = Some(attempts);
@@ -178,34 +200,43 @@ impl Life<'_> {
         end
     }
 
-    /// Waits until the next attempt to start is due.
-    async fn back_off(&mut self, failure: NotStarted) {
-        let Self { region, kind, slot, is_wanted, .. } = *self;
-        let (error, weight) = match failure {
-            NotStarted::Failed(error) => (escape_truncated(&error, MAX_ERROR_BYTES), 1),
-            NotStarted::TimedOut => {
-                let limit = kind.hook_timeout;
-                let error =
-                    format!("it has taken longer than {limit:?}: raise `EntityKind::hook_timeout`");
-                (error, FAILURES_PER_TIMEOUT)
-            }
-        };
+    /// Waits until the next attempt to start is due. The last one `took` this time.
+    async fn back_off(&mut self, failure: NotStarted, took: Duration) {
+        let Self { region, kind, slot, .. } = *self;
+        let NotStarted { error, weight } = failure;
         if region.node.may_log(std::time::Instant::now()) {
             tracing::warn!(entity = ?slot.path, %error, "an entity cannot start");
         }
-        self.failures = self.failures.saturating_add(weight);
-        if self.failures >= MAX_FAILURES {
-            send_back(region, &slot.path, slot.take_all(), Some(Return::StartFailed(&error)));
-        }
-        let mean = MAX_BACKOFF.min(MIN_BACKOFF * 2_u32.pow((self.failures - 1).min(MAX_FAILURES)));
-        let backoff = jittered(mean * 4 / 3, &mut region.node.random());
-        let _ = timeout(backoff, slot.drained()).await;
-        if let Some(attempts) = &mut self.attempts {
-            tokio::select! {
-                biased;
-                () = slot.needs_no_turn(is_wanted) => {}
-                () = attempts.wait_for_turn() => {}
+        let report_if_due = |failures: u32| {
+            if failures >= MAX_FAILURES {
+                send_back(region, &slot.path, slot.take_all(), Some(Return::StartFailed(&error)));
             }
+        };
+        let pause_after = |failures: u32| {
+            let mean = MAX_BACKOFF.min(MIN_BACKOFF * 2_u32.pow(failures - 1));
+            jittered(mean * 4 / 3, &mut region.node.random())
+        };
+        self.failures = MAX_COUNTED.min(self.failures + weight);
+        report_if_due(self.failures + self.skipped);
+        let _ = timeout(pause_after(self.failures), slot.drained()).await;
+        let Self { failures, skipped, attempts: Some(attempts), .. } = self else { return };
+        // While no key starts, this one's attempts would fail too. Its senders learn that as soon as without the wait for a turn.
+        let skip_attempts = async {
+            loop {
+                let successes = kind.retries.successes();
+                sleep(took).await;
+                if kind.retries.successes() == successes {
+                    *skipped = MAX_COUNTED.min(*skipped + weight);
+                    report_if_due(*failures + *skipped);
+                }
+                sleep(pause_after(*failures + *skipped)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = slot.needs_no_turn() => {}
+            () = attempts.wait_for_turn() => {}
+            () = skip_attempts => {}
         }
     }
 }

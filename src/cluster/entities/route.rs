@@ -151,16 +151,14 @@ impl Route {
         region: &Region,
         state: &'a mut RouteState,
     ) -> Option<&'a Arc<Link>> {
-        if state.has_task || state.is_closing || self.choose_link(region, state).is_err() {
+        let must_hold = state.has_task || state.is_closing || state.is_paused;
+        if must_hold || self.choose_link(region, state).is_err() {
             return None;
         }
         state.link.as_ref()
     }
 
     fn choose_link(&self, region: &Region, state: &mut RouteState) -> Result<(), Wait> {
-        if state.is_paused {
-            return Err(Wait::Step);
-        }
         let check = |link: &Link| match is_reachable(&link.peer) {
             true => Ok(()),
             false => Err(Wait::Reachability(link.peer.clone())),
@@ -367,7 +365,12 @@ impl Route {
     /// Sends or gives up what it can. Returns what the rest waits for, and when the oldest of it expires.
     fn advance(&self, region: &Region, losses: &mut Vec<Loss>) -> Option<(Wait, Option<Instant>)> {
         let state = &mut *self.lock();
-        let wait = self.end_closing_link(state).and_then(|()| self.choose_link(region, state));
+        // The mailbox of a member that leaves may close before the entity's step has ended.
+        let is_paused = state.is_paused && !region.router.map.read().is_leaving;
+        let wait = self.end_closing_link(state).and_then(|()| match is_paused {
+            true => Err(Wait::Step),
+            false => self.choose_link(region, state),
+        });
         let Err(wait) = wait else {
             self.send_held(region, state, losses);
             state.has_task = false;

@@ -39,6 +39,8 @@ pub(super) struct Map {
     links: BTreeMap<ProcessId, Arc<Link>>,
     /// Whether no further placement will come, because this node is no member any more.
     pub(super) is_final: bool,
+    /// Whether this member hands its entities over.
+    pub(super) is_leaving: bool,
 }
 
 impl Map {
@@ -93,6 +95,11 @@ impl Router {
             Some(role) => format!("no member with the role {role:?} hosts the kind {name:?}"),
             None => format!("no member hosts the kind {name:?}"),
         })
+    }
+
+    pub(super) fn begin_leaving(&self) {
+        self.map.write().is_leaving = true;
+        self.changed.notify_waiters();
     }
 
     pub(super) fn is_in_use(&self) -> bool {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use atomr_core::supervision::{Directive, PanicPayload};
 use futures_util::FutureExt;
+use futures_util::future::{Either, select};
 use tokio::task::coop;
 use tokio::time::{Instant, sleep};
 
@@ -61,7 +62,10 @@ pub(super) async fn serve<E: Entity>(
     loop {
         coop::consume_budget().await;
         // Nothing waits between this check and the handler.
-        host.until(|| host.has_lease()).await;
+        if !host.has_lease() {
+            host.until(|| host.has_lease()).await;
+            last_end = None;
+        }
         let delivery = match slot.next() {
             Some(Next::Message(delivery)) => delivery,
             Some(Next::Stop) => break,
@@ -170,10 +174,12 @@ async fn handle<E: Entity>(
     let deferral = DropGuard::new(delivery.deferral, |deferral| deferral.settle(Fate::Interrupted));
     let handler = AssertUnwindSafe(async { entity.handle(instance, message).await });
     let mut handler = pin!(handler.catch_unwind());
-    let handled = tokio::select! {
-        biased;
-        handled = &mut handler => Some(handled),
-        () = slot.closed() => Box::pin(finish_in_time(region, hook_timeout, handler)).await,
+    // tokio's `select!` may yield before it polls a branch, and the lease could end meanwhile.
+    let handled = match select(handler.as_mut(), pin!(slot.closed())).await {
+        Either::Left((handled, _)) => Some(handled),
+        Either::Right(((), handler)) => {
+            Box::pin(finish_in_time(region, hook_timeout, handler)).await
+        }
     };
     region.node.note_progress();
     handled.ok_or(Unfinished::Cancelled)?.map_err(Unfinished::Panicked)?;

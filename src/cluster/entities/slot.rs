@@ -152,11 +152,10 @@ impl Slot {
         self.until(&self.wake, |state| state.is_closed && state.mailbox.is_empty()).await;
     }
 
-    /// Waits until the next attempt to start must not wait for its turn, or will not happen. Cancel-safe.
-    pub(super) async fn needs_no_turn(&self, is_wanted: bool) {
+    /// Waits until the next attempt to start must not wait for its turn. Cancel-safe.
+    pub(super) async fn needs_no_turn(&self) {
         // A `start` that waits for this entity passes its own turn on.
-        let is_urgent = |state: &SlotState| state.is_closed || state.is_awaited_by_start;
-        self.until(&self.wake, |it| is_urgent(it) || (it.mailbox.is_empty() && !is_wanted)).await;
+        self.until(&self.wake, |state| state.is_closed || state.is_awaited_by_start).await;
     }
 
     async fn until(&self, changed: &Notify, condition: impl Fn(&SlotState) -> bool) {

@@ -33,6 +33,20 @@ async fn ask_to_its_own_key_fails_at_once_and_never_runs() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn ask_to_its_own_key_keeps_no_message_from_a_shutdown() {
+    let world = formed(1).await;
+    let hooks = Hooks::new().start(async |it| {
+        tokio::spawn(ping(&it.self_ref(), secs(60)));
+        sleep(secs(15)).await;
+        Ok(())
+    });
+    let entity = world[0].cluster().singleton("one", hooks.starter(0)).unwrap();
+    sleep(secs(2)).await;
+    entity.tell(Op::Sleep(MS));
+    assert!(world[0].node.shutdown(secs(60)).await.is_clean());
+}
+
+#[tokio::test(start_paused = true)]
 async fn start_that_asks_its_own_key_says_so() {
     let world = formed(1).await;
     let hooks = Hooks::new().start(async |it| Ok(_ = ping(&it.self_ref(), secs(60)).await?));
@@ -132,7 +146,7 @@ async fn newcomer_that_crashes_takes_no_singleton() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn older_host_waits_for_the_handover_of_each_singleton() {
+async fn next_host_waits_for_the_handover_of_each_singleton() {
     let mut world = formed(2).await;
     let hooks = Hooks::new().post_stop(|_| sleep(secs(5)));
     let declare = |world: &super::world::World, process: usize| {
@@ -140,11 +154,12 @@ async fn older_host_waits_for_the_handover_of_each_singleton() {
             |n| world[process].cluster().singleton(format!("one {n}"), hooks.starter(process));
         Vec::from_iter((0..10).map(|n| one(n).unwrap()))
     };
-    declare(&world, 1);
-    world.run(secs(2)).await;
-    let (singletons, began) = (declare(&world, 0), Instant::now());
+    let [_, singletons] = [0, 1].map(|process| declare(&world, process));
+    world.run(secs(10)).await;
+    let (leaver, began) = (world[0].cluster().clone(), Instant::now());
+    tokio::spawn(async move { leaver.leave().await });
     world.run(secs(1)).await;
     let asks =
         singletons.iter().map(async |it| (ping(it, secs(10)).await, began.elapsed() >= secs(5)));
-    assert_eq!(futures_util::future::join_all(asks).await, vec![(Ok(0), true); 10]);
+    assert_eq!(futures_util::future::join_all(asks).await, vec![(Ok(1), true); 10]);
 }

@@ -1,10 +1,11 @@
 //! Entities whose `start`, handler or `post_stop` hangs, is slow, panics or is skipped.
 
 use std::future::pending;
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
-use cluster_quic::atomr::{EntityKind, EntityRef};
+use cluster_quic::atomr::{Entity, EntityKind, EntityRef, Instance};
 use cluster_quic::observability::Interruption;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
@@ -72,7 +73,7 @@ async fn post_stop_that_hangs_frees_its_key_for_the_next_owner() {
 
 #[tokio::test(start_paused = true)]
 async fn leave_saves_all_that_queue_at_a_slow_store() {
-    let world = formed(1).await;
+    let world = formed(3).await;
     let (store, saved) = (Store::default(), Arc::new(AtomicUsize::new(0)));
     store.set_query_time(5 * MS);
     let counted = Arc::clone(&saved);
@@ -83,10 +84,67 @@ async fn leave_saves_all_that_queue_at_a_slow_store() {
             counted.fetch_add(1, Relaxed);
         }
     });
-    start_all(&keys(&hooks.declare(&world, &[0], "puppet"), 20_000)).await;
-    world[0].cluster().leave().await.unwrap();
+    // The second one's saves all wait behind those of the first.
+    let entities = hooks.declare(&world, &[1, 2], "puppet");
+    sleep(secs(2)).await;
+    start_all(&keys(&entities, 20_000)).await;
+    let leave = async |process: usize| {
+        sleep(secs(2 * process as u64)).await;
+        world[process].cluster().leave().await.unwrap();
+        world[process].node.shutdown(secs(5)).await.is_clean()
+    };
+    assert_eq!(tokio::join!(leave(1), leave(2)), (true, true));
     assert_eq!(saved.load(Relaxed), 20_000);
-    assert!(world[0].node.shutdown(secs(5)).await.is_clean());
+}
+
+#[tokio::test(start_paused = true)]
+async fn start_whose_destructor_panics_does_not_kill_its_key() {
+    let world = formed(1).await;
+    let hook = hangs_once();
+    let hooks = Hooks::new().start(move |_| {
+        let hook = hook();
+        async {
+            let guard = DropGuard::new((), |()| panic!("as the test has asked"));
+            hook.await;
+            DropGuard::dismiss(guard);
+            Ok(())
+        }
+    });
+    assert_eq!(
+        ping(&hooks.declare(&world, &[0], "puppet").get("k").unwrap(), secs(40)).await,
+        Ok(0)
+    );
+}
+
+/// A backlog uses up the task's budget, so the task yields.
+#[tokio::test(start_paused = true)]
+async fn no_handler_begins_after_the_lease_has_ended_during_a_yield() {
+    struct Checker(Arc<AtomicUsize>);
+    impl Entity for Checker {
+        type Msg = ();
+        async fn handle(&mut self, instance: &Instance<Self>, (): ()) {
+            self.0.fetch_add(if instance.has_lease() { 1 } else { 1 << 20 }, Relaxed);
+        }
+    }
+    let world = formed(3).await;
+    let handled = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&handled);
+    let start = move |_| {
+        let counted = Arc::clone(&counted);
+        async {
+            sleep(secs(1)).await;
+            Ok(Checker(counted))
+        }
+    };
+    let entity = world[0].cluster().entities("checker", start).unwrap().get("k").unwrap();
+    (0..1000).for_each(|_| entity.tell(()));
+    while handled.load(Relaxed) == 0 {
+        tokio::time::advance(MS).await;
+    }
+    world.set_partition(&[0], &[1, 2], true);
+    tokio::time::advance(secs(6)).await;
+    sleep(secs(1)).await;
+    assert!(handled.load(Relaxed) < 1000, "{handled:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,6 @@
 //! Entities that have too many asks, starts, panics or keys.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -166,18 +166,56 @@ async fn healthy_starts_never_wait_beside_failing_ones() {
     );
 }
 
-/// All wait for one key, which fails after they have, and so is the last to get its turn.
+#[tokio::test(start_paused = true)]
+async fn key_that_fails_once_does_not_wait_for_those_that_always_do() {
+    let world = formed(1).await;
+    let has_failed = Arc::new(AtomicBool::new(false));
+    let hooks = Hooks::new().start(move |instance| {
+        let fails = instance.key() != "unlucky" || !has_failed.swap(true, Relaxed);
+        async move {
+            sleep(secs(1)).await;
+            if fails { Err("timed out".into()) } else { Ok(()) }
+        }
+    });
+    let entities = hooks.declare(&world, &[0], "puppet");
+    let errors = join_all(keys(&entities, 200).iter().map(|key| ping(key, secs(12)))).await;
+    assert!(
+        errors.iter().all(|error| matches!(error, Err(CallError::Unavailable(_)))),
+        "{errors:?}"
+    );
+    keys(&entities, 200).iter().for_each(|key| key.tell(Op::Sleep(MS)));
+    sleep(secs(3)).await;
+    assert_eq!(ping(&entities.get("unlucky").unwrap(), secs(4)).await, Ok(0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn brake_opens_quickly_on_a_healthy_store() {
+    let world = formed(1).await;
+    let outage_end = Instant::now() + secs(1);
+    let hooks = Hooks::new().start(move |_| async move {
+        let is_down = Instant::now() < outage_end;
+        sleep(secs(1)).await;
+        if is_down { Err("timed out".into()) } else { Ok(()) }
+    });
+    let keys = keys(&hooks.declare(&world, &[0], "puppet"), 10_000);
+    assert!(join_all(keys.iter().map(|key| ping(key, secs(10)))).await.iter().all(Result::is_ok));
+}
+
+/// All wait for one key, which has failed more often than they have, and so is the last to get its turn.
 #[tokio::test(start_paused = true)]
 async fn starts_that_ask_each_other_go_on_under_the_brake() {
     let world = formed(1).await;
     let entities = Arc::<OnceLock<Entities<Op>>>::default();
-    let (known, outage_end) = (Arc::clone(&entities), Instant::now() + secs(2));
+    let (known, outage_end) = (Arc::clone(&entities), Instant::now() + secs(3));
     let hooks = Hooks::new().start(move |instance| {
         let root = known.get().unwrap().get("root").unwrap();
         async move {
             let is_down = Instant::now() < outage_end;
             match instance.key() {
-                "root" if is_down => Err(sleep(secs(4)).await).map_err(|()| "timed out".into()),
+                "root" if is_down => {
+                    sleep(secs(1)).await;
+                    Err("timed out".into())
+                }
                 "root" => Ok(()),
                 _ => Ok(_ = ping(&root, secs(2)).await?),
             }
@@ -245,6 +283,19 @@ async fn entity_that_only_panics_does_not_spin() {
     hooks.declare(&world, &[0], "puppet").get("k").unwrap().tell(Op::TellItselfAndPanic);
     sleep(secs(5)).await;
     assert!((10..60).contains(&starts.load(Relaxed)), "{starts:?}");
+
+    let counted = Arc::clone(&starts);
+    let hooks = Hooks::new().start(move |instance| {
+        if counted.fetch_add(1, Relaxed) < 1000 {
+            [Op::Sleep(Duration::ZERO), Op::Panic]
+                .into_iter()
+                .for_each(|op| instance.self_ref().tell(op));
+        }
+        async { Ok(()) }
+    });
+    world[0].cluster().singleton("one", hooks.starter(0)).unwrap();
+    sleep(secs(2)).await;
+    assert!((100..400).contains(&starts.load(Relaxed)), "{starts:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -52,8 +52,13 @@ fn specification_has_each_message() {
         acceptor: Acceptor::default(),
         silences: Silences::new(),
     };
-    let mut handover =
-        Handover { epoch: 2, running: Default::default(), is_flushed: true, cleared: [].into() };
+    let mut handover = Handover {
+        epoch: 2,
+        running: Default::default(),
+        is_flushed: true,
+        cleared: [].into(),
+        slowest_hook_secs: 0,
+    };
     handover.running.listed.insert(7);
     let vectors = [
         ping(Intent::Discover(Box::new(joiner))),
