@@ -46,6 +46,9 @@ pub mod guide {}
 /// [lease]: crate::atomr::ClusterBuilder::lease
 /// [member]: crate::atomr::Cluster
 /// [memory]: crate::ConfigBuilder::total_memory
+/// [observability]: crate::manual#further-pages
+/// [testing]: crate::manual#further-pages
+/// [tool]: crate::manual#further-pages
 ///
 #[cfg(feature = "atomr")]
 #[doc = include_str!("../docs/entities.md")]

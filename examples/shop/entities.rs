@@ -1,12 +1,11 @@
 //! A cart for each customer, and the singleton that numbers the orders. Both save before they reply, so a crash loses nothing that a
-//! client was told. If a write fails they panic, and their next instance loads the row again.
+//! customer was told. If a write fails they panic, and their next instance loads the row again.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use cluster_quic::atomr::{Entity, EntityRef, Instance, ReplyTo, StartFailure};
+use cluster_quic::atomr::{Entity, EntityRef, Instance, ReplyTo, StartFailure, Trigger};
 use serde::{Deserialize, Serialize};
 
-use crate::Order;
 use crate::store::{Row, Store};
 
 pub(crate) struct OrderNumbers {
@@ -19,8 +18,8 @@ pub(crate) struct NextNumber(ReplyTo<u64>);
 
 impl OrderNumbers {
     pub(crate) async fn load(instance: Instance<Self>, store: Store) -> Result<Self, StartFailure> {
-        let (row, numbers) = store.open("order-numbers", instance.fence())?;
-        Ok(Self { row, last: numbers.first().copied().unwrap_or(0) })
+        let (row, last) = store.load("order-numbers", "", instance.fence())?;
+        Ok(Self { row, last })
     }
 }
 
@@ -29,41 +28,57 @@ impl Entity for OrderNumbers {
 
     async fn handle(&mut self, _: &Instance<Self>, NextNumber(reply): NextNumber) {
         self.last += 1;
-        self.row.save(&[self.last]).expect("the store takes it");
+        self.row.save(&self.last).expect("the store takes it");
         reply.send(self.last);
     }
 }
 
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Contents {
+    pub(crate) items: Vec<u64>,
+    /// Set once the cart is checked out.
+    pub(crate) order_number: Option<u64>,
+    /// When the cart is emptied, unless it is checked out before.
+    deadline: Option<SystemTime>,
+}
+
 pub(crate) struct Cart {
     row: Row,
-    /// 0 until the cart is checked out.
-    order_number: u64,
-    items: Vec<u64>,
+    contents: Contents,
+    expiry: Option<Trigger>,
     numbers: EntityRef<NextNumber>,
 }
 
-/// Both are idempotent, so a client may repeat one whose outcome it does not know.
+/// All are idempotent, so a customer may repeat one whose outcome it does not know.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum CartMessage {
-    Add(u64, ReplyTo<()>),
-    Checkout(ReplyTo<Order>),
+    Add { item: u64, keep_for: Duration, done: ReplyTo<()> },
+    Checkout(ReplyTo<Contents>),
+    Expire,
 }
 
 impl Cart {
-    pub(crate) async fn load(
-        instance: Instance<Self>,
-        store: Store,
-        numbers: EntityRef<NextNumber>,
-    ) -> Result<Self, StartFailure> {
-        let (row, stored) = store.open(&format!("cart-{}", instance.key()), instance.fence())?;
-        let (order_number, items) = stored.split_first().unwrap_or((&0, &[]));
-        Ok(Self { row, order_number: *order_number, items: items.into(), numbers })
+    pub(crate) async fn load(instance: Instance<Self>, store: Store) -> Result<Self, StartFailure> {
+        let (row, contents) = store.load("cart", instance.key(), instance.fence())?;
+        let numbers = instance.singleton("order-numbers")?;
+        let mut cart = Self { row, contents, expiry: None, numbers };
+        cart.follow_deadline(&instance);
+        Ok(cart)
     }
 
-    fn save(&self) {
-        self.row
-            .save(&[&[self.order_number], &self.items[..]].concat())
-            .expect("the store takes it");
+    /// A cart with a deadline stays alive, and has a timer for it.
+    fn follow_deadline(&mut self, instance: &Instance<Self>) {
+        instance.keep_alive(self.contents.deadline.is_some());
+        self.expiry.take().inspect(Trigger::cancel);
+        self.expiry = self.contents.deadline.map(|deadline| {
+            let delay = deadline.duration_since(SystemTime::now()).unwrap_or_default();
+            instance.tell_after(delay, CartMessage::Expire).expect("it has only this timer")
+        });
+    }
+
+    fn save(&mut self, instance: &Instance<Self>) {
+        self.row.save(&self.contents).expect("the store takes it");
+        self.follow_deadline(instance);
     }
 }
 
@@ -72,25 +87,30 @@ impl Entity for Cart {
 
     async fn handle(&mut self, instance: &Instance<Self>, message: CartMessage) {
         match message {
-            CartMessage::Add(item, done) => {
-                if !self.items.contains(&item) {
-                    self.items.push(item);
-                    self.save();
+            CartMessage::Add { item, keep_for, done } => {
+                if !self.contents.items.contains(&item) {
+                    self.contents.items.push(item);
+                    self.contents.deadline = Some(SystemTime::now() + keep_for);
+                    self.save(instance);
                 }
                 done.send(());
             }
             CartMessage::Checkout(reply) => {
-                if self.order_number == 0 {
-                    // If this fails, `reply` is dropped, which fails the client's ask.
+                if self.contents.order_number.is_none() {
+                    // If this fails, `reply` is dropped, which fails the customer's ask.
                     let Ok(number) = self.numbers.ask(NextNumber, Duration::from_secs(10)).await
                     else {
                         return;
                     };
-                    self.order_number = number;
-                    self.save();
+                    self.contents.order_number = Some(number);
+                    self.contents.deadline = None;
+                    self.save(instance);
                 }
-                reply.send(Order { number: self.order_number, items: self.items.clone() });
-                instance.stop();
+                reply.send(self.contents.clone());
+            }
+            CartMessage::Expire => {
+                self.contents = Contents::default();
+                self.save(instance);
             }
         }
     }

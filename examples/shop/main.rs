@@ -1,11 +1,11 @@
-//! A shop with a cart for each customer, and a singleton that numbers the orders. Three processes serve clients, while one is replaced
-//! and one is killed. The example exits with 0 only if each order has all its items, and a number of its own.
+//! A shop with a cart for each customer, and a singleton that numbers the orders. Three members serve a front end, while one is replaced
+//! and one is killed. The example exits with 0 only if each order has all its items and a number of its own, and each abandoned cart expires.
 //!
 //! ```sh
-//! cargo run --example shop
+//! cargo run --example shop --features sqlite
 //! ```
 //!
-//! `member` has the cluster code, `entities` the actors and `store` their data. This file starts the processes and plays the customers.
+//! `member` has the cluster code, `entities` the actors and `store` their data. This file starts the members, and is the front end.
 
 mod entities;
 mod member;
@@ -17,39 +17,32 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use cluster_quic::group::Group;
-use cluster_quic::{Address, ClusterSecret, ClusterTransport, Config, Method};
+use cluster_quic::atomr::{Entities, EntityRef};
+use cluster_quic::{Address, ClusterSecret, ClusterTransport, Config};
 use futures_util::future::try_join_all;
-use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
-use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
+use crate::entities::CartMessage;
+use crate::store::Store;
 
-/// Puts an item into a customer's cart.
-const ADD: Method<(String, u64), ()> = Method::new("shop/add").idempotent();
-const CHECKOUT: Method<String, Order> = Method::new("shop/checkout").idempotent();
+type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
-#[derive(Serialize, Deserialize)]
-struct Order {
-    number: u64,
-    items: Vec<u64>,
-}
-
+const TIMEOUT: Duration = Duration::from_secs(15);
+const ABANDONED_CARTS: usize = 30;
 const CUSTOMERS_AT_ONCE: usize = 20;
 const ITEMS_PER_ORDER: u64 = 5;
 
 /// Prints its address, reads the seeds, and serves until its standard input ends.
-async fn run_member(secret: ClusterSecret, folder: String) -> Result {
+async fn run_member(secret: ClusterSecret, database: String) -> Result {
     let config = Config::builder("shop").build()?;
     let identity = secret.identity(&config)?;
     let node = ClusterTransport::bind(config, &identity)?;
     println!("{}", node.address());
     let mut input = BufReader::new(tokio::io::stdin()).lines();
     let seeds = input.next_line().await?.ok_or("no seeds")?;
-    let store = store::Store(Path::new(folder.leak()));
+    let store = Store::open(Path::new(&database))?;
     member::serve(&node, &Vec::from_iter(seeds.split(' ')), store, input.next_line()).await
 }
 
@@ -60,9 +53,9 @@ struct Process {
 }
 
 impl Process {
-    async fn start(secret: &str, folder: &Path) -> Result<Self> {
+    async fn start(secret: &str, database: &Path) -> Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
-        command.env("SHOP_SECRET", secret).env("SHOP_STORE", folder);
+        command.env("SHOP_SECRET", secret).env("SHOP_STORE", database);
         let mut child =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
         let mut output = BufReader::new(child.stdout.take().ok_or("no pipe")?).lines();
@@ -80,28 +73,36 @@ impl Process {
 
 /// Places one order after another, each as a new customer. Returns their numbers, and the longest that one has taken.
 async fn go_shopping(
-    shop: &Group,
+    carts: &Entities<CartMessage>,
     id: usize,
     is_over: &AtomicBool,
 ) -> Result<(Vec<u64>, Duration)> {
     let (mut numbers, mut slowest) = (Vec::new(), Duration::ZERO);
     while !is_over.load(Ordering::Relaxed) {
-        let (customer, begin) = (format!("{id}-{}", numbers.len()), Instant::now());
+        let (cart, begin) = (carts.get(format!("{id}-{}", numbers.len()))?, Instant::now());
         for item in 0..ITEMS_PER_ORDER {
-            until_ok(async || shop.any(ADD, &(customer.clone(), item)).await.ok()).await;
+            add(&cart, item, Duration::from_hours(1)).await;
             sleep(Duration::from_millis(50)).await;
         }
-        let order = until_ok(async || shop.any(CHECKOUT, &customer).await.ok()).await;
+        let order = until_ok(async || cart.ask(CartMessage::Checkout, TIMEOUT).await.ok()).await;
+        let number = order.order_number.ok_or("an order has no number")?;
         if !order.items.iter().copied().eq(0..ITEMS_PER_ORDER) {
-            return Err(format!("order {} has the items {:?}", order.number, order.items).into());
+            return Err(format!("order {number} has the items {:?}", order.items).into());
         }
-        numbers.push(order.number);
+        numbers.push(number);
         slowest = slowest.max(begin.elapsed());
     }
     Ok((numbers, slowest))
 }
 
-/// A request fails if the killed process may have handled it.
+async fn add(cart: &EntityRef<CartMessage>, item: u64, keep_for: Duration) {
+    until_ok(async || {
+        cart.ask(|done| CartMessage::Add { item, keep_for, done }, TIMEOUT).await.ok()
+    })
+    .await;
+}
+
+/// An ask fails if the killed process may have handled it.
 async fn until_ok<T>(attempt: impl AsyncFn() -> Option<T>) -> T {
     loop {
         match attempt().await {
@@ -114,27 +115,32 @@ async fn until_ok<T>(attempt: impl AsyncFn() -> Option<T>) -> T {
 async fn demo(folder: &Path) -> Result {
     let (secret, begin) = (ClusterSecret::generate()?, Instant::now());
     let say = |text: &str| println!("{:4.1} s  {text}", begin.elapsed().as_secs_f64());
-    let mut processes = try_join_all((0..3).map(|_| Process::start(&secret, folder))).await?;
+    let database = folder.join("shop.db");
+    let store = Store::create(&database)?;
+    let mut processes = try_join_all((0..3).map(|_| Process::start(&secret, &database))).await?;
     let seeds = Vec::from_iter(processes.iter().map(|process| process.address.clone()));
     say("three processes have started; they found the cluster after 5 s");
     try_join_all(processes.iter_mut().map(|process| process.join(&seeds))).await?;
 
     let client = ClusterTransport::client(&secret.parse::<ClusterSecret>()?)?;
-    let (members, listed) = watch::channel(seeds.clone());
-    let (shop, is_over) = (Group::watch(&client, listed, Vec::clone), AtomicBool::new(false));
-    let customers = try_join_all((0..CUSTOMERS_AT_ONCE).map(|id| go_shopping(&shop, id, &is_over)));
+    let (carts, is_over) = (member::carts(&client, &seeds)?, AtomicBool::new(false));
+    let customers =
+        try_join_all((0..CUSTOMERS_AT_ONCE).map(|id| go_shopping(&carts, id, &is_over)));
     let operator = async {
         say(&format!("{CUSTOMERS_AT_ONCE} customers are shopping"));
         sleep(Duration::from_secs(1)).await;
-        let mut new = Process::start(&secret, folder).await?;
+        let mut new = Process::start(&secret, &database).await?;
         new.join(&seeds).await?;
-        members.send_modify(|members| members[0] = new.address.clone());
         let mut old = std::mem::replace(&mut processes[0], new);
         // This closes its standard input.
         if !old.child.wait().await?.success() {
             return Err("a member did not leave cleanly".into());
         }
         say("a new process has joined, and an old one has left");
+        for n in 0..ABANDONED_CARTS {
+            add(&carts.get(format!("abandoned-{n}"))?, 0, Duration::from_secs(3)).await;
+        }
+        say(&format!("{ABANDONED_CARTS} carts are abandoned, and expire in 3 s"));
         processes[1].child.kill().await?;
         say("another one is killed with SIGKILL; its carts wait for about 7 s");
         sleep(Duration::from_secs(2)).await;
@@ -152,15 +158,20 @@ async fn demo(folder: &Path) -> Result {
         "all {} orders have their items, and numbers of their own; the slowest took {slowest:.1?}",
         numbers.len()
     ));
+    while !store.clone().open_carts().await?.is_empty() {
+        sleep(Duration::from_millis(100)).await;
+    }
+    say("all abandoned carts have expired without a message, also those of the killed member");
     client.shutdown(Duration::ZERO).await;
     Ok(())
 }
 
 #[tokio::main]
 async fn main() -> Result {
-    if let (Ok(secret), Ok(folder)) = (std::env::var("SHOP_SECRET"), std::env::var("SHOP_STORE")) {
+    if let (Ok(secret), Ok(database)) = (std::env::var("SHOP_SECRET"), std::env::var("SHOP_STORE"))
+    {
         let result =
-            run_member(secret.parse()?, folder).await.inspect_err(|error| eprintln!("{error}"));
+            run_member(secret.parse()?, database).await.inspect_err(|error| eprintln!("{error}"));
         // The runtime would wait for the read of the standard input.
         std::process::exit(result.is_err().into());
     }
@@ -168,5 +179,5 @@ async fn main() -> Result {
     std::fs::create_dir(&folder)?;
     let result = timeout(Duration::from_secs(90), demo(&folder)).await;
     std::fs::remove_dir_all(&folder)?;
-    result.map_err(|_| "the orders were not served in time")?
+    result.map_err(|_| "the orders were not served in time, or a cart has not expired")?
 }

@@ -1,16 +1,14 @@
-//! One process of the shop. This is all its cluster code.
+//! All the shop's cluster code: that of a member, and that of the front end.
 
 use std::time::Duration;
 
 use atomr_core::actor::ActorSystem;
-use cluster_quic::ClusterTransport;
-use cluster_quic::atomr::Cluster;
+use cluster_quic::atomr::{Cluster, ClusterClient, Entities, EntityKind};
+use cluster_quic::{Address, ClusterTransport};
 
+use crate::Result;
 use crate::entities::{Cart, CartMessage, OrderNumbers};
 use crate::store::Store;
-use crate::{ADD, CHECKOUT, Result};
-
-const TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) async fn serve(
     node: &ClusterTransport,
@@ -20,18 +18,11 @@ pub(crate) async fn serve(
 ) -> Result {
     let system = ActorSystem::create("shop", Default::default()).await?;
     let cluster = Cluster::builder(&system, node).join(seeds)?;
-    let numbers = cluster.singleton("order-numbers", move |it| OrderNumbers::load(it, store))?;
-    let carts = cluster.entities("cart", move |it| Cart::load(it, store, numbers.clone()))?;
-    ADD.serve_with(node, carts.clone(), async |carts, _, (customer, item)| {
-        let cart = carts.get(customer).map_err(|error| error.to_string())?;
-        cart.ask(|done| CartMessage::Add(item, done), TIMEOUT)
-            .await
-            .map_err(|error| error.to_string())
-    })?;
-    CHECKOUT.serve_with(node, carts, async |carts, _, customer| {
-        let cart = carts.get(customer).map_err(|error| error.to_string())?;
-        cart.ask(CartMessage::Checkout, TIMEOUT).await.map_err(|error| error.to_string())
-    })?;
+    let (of_numbers, of_list) = (store.clone(), store.clone());
+    cluster.singleton("order-numbers", move |it| OrderNumbers::load(it, of_numbers.clone()))?;
+    // After a move or a crash, nobody may send to a cart that has to expire.
+    let carts = EntityKind::new("cart").start_keys(move || of_list.clone().open_carts());
+    cluster.entities(carts, move |it| Cart::load(it, store.clone()))?;
     cluster.joined().await?;
     println!("up");
     tokio::select! {
@@ -44,4 +35,9 @@ pub(crate) async fn serve(
     }
     let report = node.shutdown(Duration::from_secs(5)).await;
     if report.is_clean() { Ok(()) } else { Err(format!("work was lost: {report:?}").into()) }
+}
+
+/// The front end is no member. It needs only the seeds and the type of the messages.
+pub(crate) fn carts(node: &ClusterTransport, seeds: &[Address]) -> Result<Entities<CartMessage>> {
+    Ok(ClusterClient::connect(node, seeds)?.entities("cart")?)
 }

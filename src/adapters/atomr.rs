@@ -67,8 +67,9 @@ pub mod upgrade;
 pub use crate::cluster::actors::{
     ActorHandle, Ask, RemoteActors, ReplyTo, SelectionError, Watchable, remote_sender,
 };
+pub use crate::cluster::client::ClusterClient;
 pub use crate::cluster::entities::{
-    Entities, Entity, EntityError, EntityKind, EntityRef, Instance, StartFailure,
+    Entities, Entity, EntityError, EntityKind, EntityRef, Instance, StartFailure, Trigger,
 };
 pub use crate::cluster::membership::{
     Cluster, ClusterBuilder, LeaveError, NotJoined, Removal, StartError,

@@ -55,6 +55,7 @@ use std::time::Duration;
 use metrics::Label;
 
 use crate::peer::pipeline::stats::Side;
+use crate::telemetry::stats::KindStats;
 use crate::telemetry::stats::PeerState;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::util::sync::Mutex;
@@ -128,6 +129,8 @@ pub struct Reporter {
     by_lane: bool,
     labels: Vec<Label>,
     totals: Totals,
+    /// As last reported.
+    kinds: Vec<KindStats>,
     described: bool,
 }
 
@@ -137,7 +140,14 @@ impl Reporter {
     pub fn new(node: &ClusterTransport, options: Options) -> Self {
         let Options { peers, by_lane, labels } = options;
         let totals = Totals::new(peers);
-        Self { node: node.downgrade(), by_lane, labels, totals, described: false }
+        Self {
+            node: node.downgrade(),
+            by_lane,
+            labels,
+            totals,
+            kinds: Vec::new(),
+            described: false,
+        }
     }
 
     /// Writes the current statistics to the installed recorder. The first report also registers the metrics' descriptions.
@@ -155,6 +165,7 @@ impl Reporter {
         let shown = self.totals.update(seen, own);
         self.record(shown);
         node.iter().for_each(|node| self.record_methods(node));
+        self.record_entities(node.as_ref());
         node.is_some()
     }
 
@@ -207,6 +218,30 @@ impl Reporter {
         }
         for ((whose, series), value) in gauges {
             record(series.metric, self.labels_of(&whose, &series), Value::Gauge(value));
+        }
+    }
+
+    /// Without a `node`, the gauges are 0.
+    fn record_entities(&mut self, node: Option<&ClusterTransport>) {
+        if let Some(cluster) = node.and_then(|node| node.node().cluster_stats.lock().clone()) {
+            self.kinds = cluster.entities.kinds;
+        }
+        let gauge = |value: u64| Value::Gauge(if node.is_some() { value as f64 } else { 0.0 });
+        for kind in &self.kinds {
+            let values = [
+                (&table::KIND_LIVE, gauge(kind.live)),
+                (&table::KIND_STARTS, Value::Counter(kind.starts)),
+                (&table::KIND_FAILED_STARTS, Value::Counter(kind.failed_starts)),
+                (&table::KIND_PANICS, Value::Counter(kind.panics)),
+                (&table::KIND_EXPIRED_ASKS, Value::Counter(kind.expired_asks)),
+                (&table::KIND_WAITING, gauge(kind.waiting)),
+                (&table::KIND_HANDLER_TIME, Value::Counter(kind.handler_micros)),
+            ];
+            for (metric, value) in values {
+                let mut labels = self.labels.clone();
+                labels.push(label("kind", &kind.name));
+                record(metric, labels, value);
+            }
         }
     }
 

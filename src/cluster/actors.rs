@@ -52,7 +52,7 @@ pub(super) mod reply_to;
 mod selection;
 mod startup;
 mod token;
-mod watch;
+pub(super) mod watch;
 mod watchers;
 
 pub use ask::Ask;
@@ -177,26 +177,7 @@ impl RemoteActors {
     ///
     /// This does not keep the node alive.
     pub fn new(system: &ActorSystem, node: &ClusterTransport) -> Self {
-        let core = Arc::new_cyclic(|this| ActorsCore {
-            this: this.clone(),
-            own: node.address().clone(),
-            local_address: node.address().into(),
-            asker: Asker::new(node.address().clone()),
-            transport: node.downgrade(),
-            node: Arc::clone(node.node()),
-            exposures: Exposures::default(),
-            startup: Startup::default(),
-            members: Mutex::default(),
-            manifests: RwLock::default(),
-            local_messages: Arc::clone(
-                &PeerMemory::new(&node.node().memory, node.address()).mailboxes,
-            ),
-            watches: Mutex::default(),
-            watchers: Mutex::default(),
-            monitor: Once::new(),
-            asks: Asks::default(),
-            region: Mutex::default(),
-        });
+        let core = ActorsCore::new(node);
         system.set_remote_provider(Arc::clone(&core) as Arc<dyn RemoteProvider>);
         Self { system: system.clone(), core }
     }
@@ -365,7 +346,8 @@ impl RemoteActors {
         if !target.is_remote() {
             return ctx.watch(target);
         }
-        if let Err(error) = self.core.watch(ctx.self_ref(), target.path()) {
+        let name = ctx.path().to_string_without_address();
+        if let Err(error) = self.core.watch(ctx.self_ref().clone(), name, target.path()) {
             tracing::warn!(target = %escape(&target.path().to_string()), %error, "cannot watch this actor, so it is treated as stopped");
             ctx.self_ref().as_untyped().notify_watchers(target.path().clone());
         }
@@ -379,7 +361,7 @@ impl RemoteActors {
     ) {
         let target = target.as_actor_ref();
         match target.is_remote() {
-            true => self.core.unwatch(ctx.path(), target.path()),
+            true => self.core.unwatch(ctx.path().to_string_without_address(), target.path()),
             false => ctx.unwatch(target),
         }
     }
@@ -392,19 +374,14 @@ impl RemoteActors {
     pub fn or_else(&self, sink: impl Into<TellSink>) -> TellSink {
         let sink = sink.into();
         let others = Arc::new(NoActorMessages { actors: Arc::clone(&self.core), sink: sink.sink });
-        TellSink { blocks: sink.blocks, ..self.sink(Some(others)) }
-    }
-
-    fn sink(&self, others: Option<Arc<dyn RemoteMessageSink>>) -> TellSink {
-        self.core.startup.end_soon();
-        TellSink::new::<Self>(Arc::new(Incoming { actors: Arc::clone(&self.core), others }))
+        TellSink { blocks: sink.blocks, ..self.core.sink(Some(others)) }
     }
 }
 
 /// Passes all tells to the exposed actors.
 impl From<&RemoteActors> for TellSink {
     fn from(remote: &RemoteActors) -> Self {
-        remote.sink(None)
+        remote.core.sink(None)
     }
 }
 
@@ -423,6 +400,35 @@ pub fn remote_sender<M: Serialize + Send + 'static>(sender: &Sender) -> Option<A
 }
 
 impl ActorsCore {
+    pub(super) fn new(node: &ClusterTransport) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self {
+            this: this.clone(),
+            own: node.address().clone(),
+            local_address: node.address().into(),
+            asker: Asker::new(node.address().clone()),
+            transport: node.downgrade(),
+            node: Arc::clone(node.node()),
+            exposures: Exposures::default(),
+            startup: Startup::default(),
+            members: Mutex::default(),
+            manifests: RwLock::default(),
+            local_messages: Arc::clone(
+                &PeerMemory::new(&node.node().memory, node.address()).mailboxes,
+            ),
+            watches: Mutex::default(),
+            watchers: Mutex::default(),
+            monitor: Once::new(),
+            asks: Asks::default(),
+            region: Mutex::default(),
+        })
+    }
+
+    /// `others` gets the tells that are for no exposed actor.
+    pub(super) fn sink(&self, others: Option<Arc<dyn RemoteMessageSink>>) -> TellSink {
+        self.startup.end_soon();
+        TellSink::new::<RemoteActors>(Arc::new(Incoming { actors: self.arc(), others }))
+    }
+
     fn arc(&self) -> Arc<Self> {
         self.this.upgrade().expect("`self` is alive")
     }

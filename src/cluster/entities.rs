@@ -3,26 +3,30 @@
 //! A message to an entity is a tell to its owner, with a header that names the placement by which it was sent. An owner never
 //! forwards a message. It returns one that it cannot take, and the sender sends that to the next owner before any later one.
 //!
-//! * `entity` is what an application implements, and `reference` what it sends with. `naming` makes an entity's path.
+//! * `entity` is what an application implements, `instance` what that gets, and `reference` what it sends with. `naming` makes an entity's path.
 //! * On the sending side, each entity has a `route`, with a `link` to its owner and the messages that are `held`. The `router` has all routes.
 //! * On the owner, each entity has a `slot` with a `delivery` for each message, and a task that runs its `life`. The `host` has all slots.
 //!   Its `claims` say which entities may still run elsewhere, and the `term` gives each instance its fencing number.
 //! * The `kind` starts an instance, and `serving` runs it. An ask learns from `caller` which entity has made it.
+//! * Without a message, `triggers` make an instance work, and the `lister` makes one start. The `counters` are for operators.
 //! * Under stress, `durations` sheds asks, `retries` brakes failed starts, and `residents` limits the entities' memory. The `hook_timer`
 //!   cancels what hangs, and `interruptions` reports that.
 
 mod caller;
 mod claims;
+mod counters;
 mod delivery;
 mod durations;
 mod entity;
 mod held;
 mod hook_timer;
 mod host;
+mod instance;
 mod interruptions;
 mod kind;
 mod life;
 mod link;
+mod lister;
 mod naming;
 pub(super) mod placement;
 mod reference;
@@ -33,6 +37,7 @@ mod router;
 mod serving;
 mod slot;
 pub(crate) mod term;
+mod triggers;
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -44,13 +49,15 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 pub(super) use self::claims::Handover;
-pub use self::entity::{Entity, EntityKind, Instance, StartFailure};
+pub use self::entity::{Entity, EntityKind, StartFailure};
 use self::host::Host;
+pub use self::instance::Instance;
 use self::kind::Kind;
 pub use self::naming::EntityError;
-use self::placement::{KindId, Placement, ProcessId};
+use self::placement::{Key, KindId, Placement, ProcessId};
 pub use self::reference::{Entities, EntityRef};
 use self::router::Router;
+pub use self::triggers::Trigger;
 use super::actors::ActorsCore;
 use crate::error::CallError;
 use crate::messaging::sink::{Arrival, RemoteMessageSink, TellSink, Undelivered};
@@ -158,12 +165,12 @@ impl Region {
         let path = naming::path(&kind.name, "")?;
         if declaration.is_host {
             let singleton = declaration.is_singleton.then(|| path.into());
-            self.host.declare(&kind.name, Kind::new(&kind, singleton, start))?;
+            self.host.declare(self, Kind::new(&kind, singleton, start))?;
             self.news.notify_one();
         } else if let Some(role) = kind.role {
             self.router.roles.lock().insert(KindId::of(&kind.name), role);
         }
-        Ok(Entities::new(&self.arc(), kind.name.into()))
+        Entities::new(&self.arc(), &kind.name)
     }
 
     /// `has_lease` says whether this member may start a handler now.
@@ -195,6 +202,32 @@ impl Region {
         self.host.on_placement(self, &placement);
         self.router.on_placement(self, &placement, false);
         self.news.notify_one();
+    }
+
+    /// For a client, which hosts nothing.
+    pub(crate) fn on_placement_of_client(&self, placement: Placement) {
+        self.router.on_placement(self, &Arc::new(placement), false);
+    }
+
+    /// For the errors of a client that has no placement yet.
+    pub(crate) fn explain_no_placement(&self, cause: String) {
+        *self.router.why_no_placement.lock() = Some(cause);
+    }
+
+    /// Whether this node's messages of earlier epochs to `owner` are settled. [`news`](Self::news) reports a change.
+    pub(crate) fn is_flushed(&self, owner: ProcessId) -> bool {
+        self.router.is_flushed(owner)
+    }
+
+    /// Waits until this node's messages so far are handled or lost.
+    pub(crate) async fn settled(&self) {
+        self.router.settled().await;
+    }
+
+    /// The member that owns the entity, if there is one.
+    pub(crate) fn owner_of(&self, name: &str, key: &str) -> Result<Option<Address>, EntityError> {
+        let key = Key::new(name, &naming::path(name, key)?);
+        Ok(self.host.placement().owner(key).map(|owner| owner.address.clone()))
     }
 
     /// The lease may have been renewed.
@@ -281,14 +314,20 @@ impl Region {
 
     pub(crate) fn stats(&self) -> EntityStats {
         let Self { host, router, .. } = self;
-        let (live, moved) = host.counts();
-        EntityStats { live, moved, buffered: router.buffered() }
+        let (kinds, moved) = host.counts();
+        EntityStats { kinds, moved, buffered: router.buffered() }
     }
 
     /// Waits until a member that is leaving has no entity left, no message is on its way to one, and its own messages are handled.
     ///
     /// The others have `agreement` to choose the view that moves its entities, and `patience` to settle messages.
-    pub(crate) async fn hand_over(self: Arc<Self>, agreement: Duration, patience: Duration) {
+    /// So have the clients, for which `clients_flushed` waits.
+    pub(crate) async fn hand_over(
+        self: Arc<Self>,
+        agreement: Duration,
+        patience: Duration,
+        clients_flushed: impl Future<Output = ()>,
+    ) {
         let Self { host, router, .. } = &*self;
         router.begin_leaving();
         let has_moved = async {
@@ -306,7 +345,13 @@ impl Region {
             let mut awaited = placement.others().filter(|member| host.awaits(member.process));
             !placement.is_leaving() || !awaited.any(|member| self.is_reachable(&member.address))
         };
-        let _ = timeout(patience, host.until(is_flushed)).await;
+        let all_flushed = async {
+            host.until(is_flushed).await;
+            if host.placement().is_leaving() {
+                clients_flushed.await;
+            }
+        };
+        let _ = timeout(patience, all_flushed).await;
         // Only a member can follow an entity that returns a message. A shutdown has a deadline of its own.
         let mut settled = pin!(router.settled());
         if timeout(patience, &mut settled).await.is_err() && !self.node.is_running() {

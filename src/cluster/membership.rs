@@ -1,12 +1,12 @@
 //! [`Cluster`]: a node's membership in an atomr cluster.
 //!
 //! * The `builder` starts it.
-//! * `protocol` is the state machine. It gets the time from `clock` and the state of the seeds from `census`.
+//! * `protocol` is the state machine. It gets the time from `clock` and the state of the seeds from `census`. The `test_network` spares it a wait.
 //! * The `memory_file` and the `abstention_file` in the `state_folder` tell the next process of its former cluster.
 //! * The `exchange` sends its messages as the `content` of a gossip topic. Those from the `inbox` count only after `admission`.
 //!   `foreign` finds the nodes that speak another protocol.
 //! * An `operator` gets a `report`, and `operator_client` is that end.
-//! * `progress` notices that the application has stopped, and `hosting` connects the node's `entities`.
+//! * `progress` notices that the application has stopped, and `hosting` connects the node's `entities` and the clients, which are its `subscribers`.
 //! * `listing` turns its listings into atomr's snapshot and events, which `publishing` shows. `task` connects all that to the node.
 //! * The application reads the `tenure` without that task.
 //! * `removal` says why a membership has ended, and `errors` why a call has failed.
@@ -50,10 +50,13 @@ mod publishing;
 mod removal;
 pub(crate) mod report;
 mod state_folder;
+mod subscribers;
 mod task;
 mod tenure;
+mod test_network;
 
 pub use builder::ClusterBuilder;
+pub(super) use builder::find_seeds;
 pub use errors::{LeaveError, NotJoined, StartError};
 use listing::Listing;
 pub use removal::Removal;

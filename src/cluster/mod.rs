@@ -1,8 +1,10 @@
-//! The actor cluster, whose public paths are in [`atomr`](crate::atomr). Each of these three uses only those before it:
+//! The actor cluster, whose public paths are in [`atomr`](crate::atomr). Each of these uses only those before it:
 //!
 //! * `actors` lets atomr's actors on different nodes send to each other, and watch each other.
 //! * `entities` runs one actor for each key, on the member that owns the key.
+//! * `directory` says who the owners are, to a node that is no member.
 //! * `membership` decides who is a member, and so who the owners are.
+//! * `client` reaches entities from a node that is no member.
 //!
 //! `daemon` has what a member and atomr's own daemon say to each other.
 
@@ -11,7 +13,9 @@ use atomr_core::actor::Address as AtomrAddress;
 use crate::wire::address::{Address, AddressError, SCHEME};
 
 pub(crate) mod actors;
+pub(crate) mod client;
 pub(crate) mod daemon;
+mod directory;
 pub(crate) mod entities;
 pub(crate) mod membership;
 

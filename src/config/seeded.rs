@@ -41,6 +41,8 @@ pub(crate) struct Machines {
     origin: (Duration, Instant),
     /// The content of each file.
     pub(crate) files: Mutex<BTreeMap<PathBuf, Vec<u8>>>,
+    /// Each member of an actor cluster on the network holds a clone.
+    pub(crate) members: Arc<()>,
 }
 
 // Its state is valid wherever a panic can occur, and programs may rely on this trait of `Config`.
@@ -61,7 +63,11 @@ impl Machines {
     }
 
     fn starting_at(unix_time: Duration) -> Self {
-        Self { origin: (unix_time, Instant::now()), files: Mutex::default() }
+        Self {
+            origin: (unix_time, Instant::now()),
+            files: Mutex::default(),
+            members: Arc::default(),
+        }
     }
 
     pub(crate) fn unix_time(&self) -> Duration {

@@ -5,7 +5,9 @@ pub use crate::cluster::membership::operator::Request;
 #[cfg(feature = "atomr")]
 pub use crate::cluster::membership::operator_client::{NoReport, operate};
 #[cfg(feature = "atomr")]
-pub use crate::cluster::membership::report::{MemberReport, Report as ClusterReport};
+pub use crate::cluster::membership::report::{
+    EntityName, EntityReport, MemberReport, Report as ClusterReport,
+};
 pub use crate::config::values::{duration, listen, lookalike, size};
 use crate::config::{Config, ConfigBuilder, Tcp};
 use crate::error::BindError;

@@ -415,7 +415,7 @@ impl ShutdownReport {
 }
 
 /// The state of a node's `atomr::Cluster`, as of its last heartbeat.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 #[cfg_attr(not(feature = "metrics"), allow(dead_code))]
 pub(crate) struct ClusterStats {
     /// By status.
@@ -426,10 +426,27 @@ pub(crate) struct ClusterStats {
     pub(crate) entities: EntityStats,
 }
 
-#[derive(Debug, Clone, Copy)]
+/// The entities of one kind on this node.
+#[derive(Debug, Clone)]
+#[cfg_attr(not(feature = "metrics"), allow(dead_code))]
+pub(crate) struct KindStats {
+    pub(crate) name: std::sync::Arc<str>,
+    /// The instances that are starting, running or stopping.
+    pub(crate) live: u64,
+    /// The calls of `start` that have succeeded.
+    pub(crate) starts: u64,
+    pub(crate) failed_starts: u64,
+    pub(crate) panics: u64,
+    pub(crate) expired_asks: u64,
+    /// The messages in their mailboxes.
+    pub(crate) waiting: u64,
+    pub(crate) handler_micros: u64,
+}
+
+#[derive(Debug, Clone)]
 #[cfg_attr(not(feature = "metrics"), allow(dead_code))]
 pub(crate) struct EntityStats {
-    pub(crate) live: u64,
+    pub(crate) kinds: Vec<KindStats>,
     pub(crate) moved: u64,
     /// The messages that wait for their entity's owner.
     pub(crate) buffered: u64,

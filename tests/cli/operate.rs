@@ -1,9 +1,9 @@
-//! `members`, `ready`, `down` and `found` against real members.
+//! `members`, `entities`, `ready`, `down` and `found` against real members.
 
 use std::time::Duration;
 
 use atomr_core::actor::ActorSystem;
-use cluster_quic::atomr::{Cluster, Removal};
+use cluster_quic::atomr::{Cluster, Entity, Instance, Removal, ReplyTo};
 use cluster_quic::{ClusterTransport, Config, DevCa};
 use kit::Folder;
 use serde_json::Value;
@@ -58,4 +58,50 @@ fn an_operator_founds_lists_and_downs_without_joining() {
     run(&dir, &["ready", &b, "--json"]).expect(0).says(&[r#""ok":true"#]);
     as_operator(&["down", &a, &b]).expect(0);
     assert_eq!(runtime.block_on(timeout(LIMIT, second.removed())), Ok(Removal::Downed));
+}
+
+#[test]
+fn an_operator_counts_entities_and_finds_an_owner() {
+    struct Here(String);
+    impl Entity for Here {
+        type Msg = ReplyTo<String>;
+        async fn handle(&mut self, _: &Instance<Self>, reply: ReplyTo<String>) {
+            reply.send(self.0.clone());
+        }
+    }
+    let (dir, runtime) = (Folder::new(), tokio::runtime::Runtime::new().unwrap());
+    let _entered = runtime.enter();
+    let identity =
+        DevCa::load_or_create(dir.join("certs")).unwrap().identity(&["127.0.0.1"]).unwrap();
+    let nodes = [(); 2].map(|()| {
+        ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap()
+    });
+    let seed = format!("127.0.0.1:{}", nodes[0].address().port());
+    let [(_first, carts), (second, _)] = nodes.each_ref().map(|node| {
+        let system = runtime.block_on(ActorSystem::create("demo", Default::default())).unwrap();
+        let cluster = Cluster::builder(&system, node).join([&seed]).unwrap();
+        let address = node.address().to_string();
+        let carts =
+            cluster.entities("cart", move |_| std::future::ready(Ok(Here(address.clone()))));
+        (cluster, carts.unwrap())
+    });
+    runtime.block_on(second.joined_within(LIMIT)).unwrap();
+    let owners = || {
+        Vec::from_iter((0..40).map(|key| {
+            runtime.block_on(carts.get(key.to_string()).unwrap().ask(|reply| reply, LIMIT)).unwrap()
+        }))
+    };
+    while !owners().contains(&nodes[1].address().to_string()) {}
+    let owners = owners();
+
+    let counted: Value =
+        serde_json::from_str(&run(&dir, &["entities", &seed, "--json"]).expect(0).out).unwrap();
+    for (node, member) in nodes.iter().zip(counted["members"].as_array().unwrap()) {
+        let address = node.address().to_string();
+        assert_eq!(member["address"], address);
+        assert_eq!(member["entities"]["cart"], owners.iter().filter(|it| **it == address).count());
+    }
+    run(&dir, &["entities", &seed]).expect(0).says(&["cart: "]);
+    run(&dir, &["entities", &seed, "cart", "7"]).expect(0).says(&[&owners[7]]);
+    run(&dir, &["entities", &seed, "card", "7"]).expect(1).says(&["no member hosts"]);
 }

@@ -636,4 +636,46 @@ async fn a_member_shows_its_cluster_and_its_entities() {
     assert_eq!(value("entities") + value("entity_moves_total"), 100.0);
     assert!((30.0..70.0).contains(&value("entities")) && value("view_number") >= 2.0);
     assert!((18.0..=20.0).contains(&value("lease_remaining_seconds")));
+    assert_eq!(text.value("entities_live", &[("kind", "idle")]), value("entities"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn entities_are_counted_by_kind() {
+    use cluster_quic::atomr::{Cluster, Entity, Instance, ReplyTo};
+    use tokio::time::sleep;
+
+    /// Works for so many seconds, and panics for 0.
+    struct Worker;
+    impl Entity for Worker {
+        type Msg = (u64, Option<ReplyTo<()>>);
+        async fn handle(&mut self, _: &Instance<Self>, (seconds, _): Self::Msg) {
+            assert!(seconds > 0, "as the test has asked");
+            sleep(Duration::from_secs(seconds)).await;
+        }
+    }
+    let config = Config::builder("sys").build().unwrap();
+    let node = ClusterTransport::in_process(config, &InProcessNetwork::new(), "a").unwrap();
+    let system = atomr_core::actor::ActorSystem::create("sys", Default::default()).await.unwrap();
+    let cluster = Cluster::builder(&system, &node).join(["a:1"]).unwrap();
+    let worker = cluster.entities("worker", async |_| Ok(Worker)).unwrap().get("k").unwrap();
+    let broken = cluster.entities::<Worker, _>("broken", async |_| Err("no store".into())).unwrap();
+    broken.get("k").unwrap().tell((1, None));
+    worker.tell((2, None));
+    let _expires = worker.ask(|reply| (1, Some(reply)), Duration::from_secs(1));
+    [0, 100, 1, 1].into_iter().for_each(|seconds| worker.tell((seconds, None)));
+    sleep(Duration::from_secs(20)).await;
+
+    let text = Scrape::new(&node, Options::new()).text();
+    let names = [
+        "entities_live",
+        "entity_starts_total",
+        "entity_failed_starts_total",
+        "entity_panics_total",
+        "entity_expired_asks_total",
+        "entity_messages_waiting",
+        "entity_handler_microseconds_total",
+    ];
+    let of = |kind| names.map(|name| text.value(name, &[("kind", kind)]));
+    assert_eq!(of("worker"), [1.0, 2.0, 0.0, 1.0, 1.0, 2.0, 2e6]);
+    assert_eq!(of("broken"), [0.0, 0.0, 6.0, 0.0, 0.0, 0.0, 0.0]);
 }

@@ -41,10 +41,11 @@ fn tutorial_builds_its_example() {
 #[test]
 fn the_page_about_testing_shows_a_test_that_runs() {
     let page = include_str!("../../docs/testing.md");
-    assert!(
-        page.contains(include_str!("../simulation/example.rs")),
-        "tests/simulation/example.rs differs"
-    );
+    for test in
+        [include_str!("../simulation/example.rs"), include_str!("../simulation/entity_example.rs")]
+    {
+        assert!(page.contains(test), "the page lacks this test of tests/simulation:\n{test}");
+    }
 }
 
 /// Cargo does not discover them, so it would never compile one that is not listed.

@@ -29,6 +29,7 @@ mod batches;
 mod churn;
 mod cluster;
 mod crash;
+mod entity_example;
 mod example;
 mod flow;
 mod groups;

@@ -223,7 +223,7 @@ pub(super) fn of_node(
     samples.gauges.insert(series(&t::MEMORY_TOTAL, None), node.total_memory() as f64);
     let late_replies = node.node().late_replies.load(Ordering::Relaxed);
     samples.counters.insert(series(&t::LATE_REPLIES, None), late_replies);
-    if let Some(cluster) = *node.node().cluster_stats.lock() {
+    if let Some(cluster) = &*node.node().cluster_stats.lock() {
         let mut gauge = |metric, word, value| samples.gauges.insert(series(metric, word), value);
         for (status, count) in cluster.members {
             gauge(&t::MEMBERS, Some(status), count as f64);
@@ -231,7 +231,7 @@ pub(super) fn of_node(
         gauge(&t::UNREACHABLE_MEMBERS, None, cluster.unreachable as f64);
         gauge(&t::VIEW, None, cluster.view as f64);
         gauge(&t::LEASE, None, (cluster.lease_end - tokio::time::Instant::now()).as_secs_f64());
-        gauge(&t::ENTITIES, None, cluster.entities.live as f64);
+        gauge(&t::ENTITIES, None, cluster.entities.kinds.iter().map(|kind| kind.live as f64).sum());
         gauge(&t::ENTITY_BUFFERED, None, cluster.entities.buffered as f64);
         samples.counters.insert(series(&t::ENTITY_MOVES, None), cluster.entities.moved);
     }

@@ -25,7 +25,7 @@ pub(super) enum Kind {
 }
 
 /// What a metric describes: the node, a peer or a lane. The variants with `By` have one more label of the given
-/// name, whose value is one of a few fixed words.
+/// name, whose value is one of a few fixed words, or the name of a kind of entity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Labels {
     NodeBy(&'static str),
@@ -77,6 +77,13 @@ metrics! {
     ENTITIES = Gauge "entities" Count Node, "Entities and singletons that run on this node.";
     ENTITY_MOVES = Counter "entity_moves_total" Count Node, "Entities that this node has stopped because they have another owner.";
     ENTITY_BUFFERED = Gauge "entity_messages_buffered" Count Node, "Messages that wait on this node because their entity is moving, or has no reachable owner.";
+    KIND_LIVE = Gauge "entities_live" Count NodeBy("kind"), "Entities of this kind that run on this node.";
+    KIND_STARTS = Counter "entity_starts_total" Count NodeBy("kind"), "Instances whose start has succeeded.";
+    KIND_FAILED_STARTS = Counter "entity_failed_starts_total" Count NodeBy("kind"), "Starts that have failed, panicked or timed out.";
+    KIND_PANICS = Counter "entity_panics_total" Count NodeBy("kind"), "Handlers of entities that have panicked.";
+    KIND_EXPIRED_ASKS = Counter "entity_expired_asks_total" Count NodeBy("kind"), "Asks that entities have skipped, because the reply would have come too late.";
+    KIND_WAITING = Gauge "entity_messages_waiting" Count NodeBy("kind"), "Messages in the mailboxes of entities.";
+    KIND_HANDLER_TIME = Counter "entity_handler_microseconds_total" Microseconds NodeBy("kind"), "Time in the handlers of entities, including their awaits.";
 
     METHOD_CALLS = Counter "method_calls_total" Count Method, "Calls, subscriptions and streams started. The side receiver counts tells and gossip topics by handler.";
     METHOD_ERRORS = Counter "method_errors_total" Count MethodBy("reason"), "Failed requests. The reason is application, or a `CallError::kind`.";

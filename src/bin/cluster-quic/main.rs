@@ -65,6 +65,8 @@ enum Command {
     Subscribe(call::Subscribe),
     /// List the members of a node's atomr cluster
     Members(operate::Operation),
+    /// Count the entities on each member, or find the owner of one
+    Entities(operate::Entities),
     /// Exit with 0 if a node is a member that is up, for a readiness probe
     Ready(operate::Operation),
     /// Remove a member from its cluster, through another member
@@ -124,6 +126,7 @@ fn main() -> ExitCode {
         Command::Tell(request) => call::tell(request),
         Command::Subscribe(args) => call::subscribe(args),
         Command::Members(args) => operate::members(args),
+        Command::Entities(args) => operate::entities(args),
         Command::Ready(args) => operate::ready(args),
         Command::Down(args) => operate::down(args),
         Command::Found(args) => operate::found(args),

@@ -1,12 +1,16 @@
-//! The commands `members`, `ready`, `down` and `found`: operate an `atomr::Cluster` through one of its nodes, without joining it.
+//! The commands `members`, `entities`, `ready`, `down` and `found`: operate an `atomr::Cluster` through one of its nodes, without joining it.
+
+mod entities;
 
 use std::io::{self, Write};
+use std::time::Duration;
 
 use clap::Args;
-use cluster_quic::Address;
 use cluster_quic::cli_support::{ClusterReport as Report, NoReport, Request, escape, operate};
+use cluster_quic::{Address, ClusterTransport};
 use serde_json::{Value, json};
 
+pub(crate) use self::entities::{Entities, entities};
 use crate::call::{NOT_HANDLED, Visit, escape_json};
 use crate::failure::{Failure, verdict};
 use crate::report::{WIDTH, wrap};
@@ -34,11 +38,12 @@ pub(crate) struct Down {
 }
 
 const AFTER_HELP: &str = "\
-The node must run an atomr::Cluster. Its interceptor sees members, down and found as the calls \
-cluster-quic/members, cluster-quic/down and cluster-quic/found. Any client may use ready.
+The node must run an atomr::Cluster. Its interceptor sees members, entities, down and found as the calls \
+cluster-quic/members, cluster-quic/entities, cluster-quic/down and cluster-quic/found. Any client may use ready.
 
 Examples:
   cluster-quic members shop-0.internal:4400
+  cluster-quic entities shop-0.internal:4400 cart customer-17
   cluster-quic ready 127.0.0.1:4400 -t 2s
   cluster-quic down shop-0.internal:4400 shop-2.internal:4400
   cluster-quic found shop-0.internal:4400
@@ -109,31 +114,57 @@ impl Operation {
         request: impl FnOnce(&Address) -> Result<Request, Failure>,
         describe: impl FnOnce(&Report) -> String,
     ) -> Result<(), Failure> {
+        self.visit(async |client, to, limit| {
+            let request = request(&to)?;
+            let report = ask(client, &to, &request, limit).await?;
+            Ok(Output {
+                text: describe(&report),
+                json: to_json(&request, &report),
+                is_ok: report.is_done,
+            })
+        })
+    }
+
+    /// Gives `work` the client, the node and the timeout, and prints its output.
+    fn visit(
+        self,
+        work: impl AsyncFnOnce(&ClusterTransport, Address, Duration) -> Result<Output, Failure>,
+    ) -> Result<(), Failure> {
         let context = self.visit.context()?;
         self.visit.run(async |client, to, limit| {
             let client = client.upgrade().ok_or(Failure::Told)?;
             client.set_context(&context).map_err(Failure::usage)?;
-            let request = request(&to)?;
-            let report = operate(&client, &to, &request, limit).await.map_err(|error| {
-                let kind = match error {
-                    NoReport::Refused { .. } | NoReport::NotAdmitted => "refused",
-                    NoReport::Silent | NoReport::Failed(_) => "no_response",
-                };
-                crate::say(&format!("{kind}: {error}"));
-                Failure::Code(NOT_HANDLED, String::new())
-            })?;
-            let text = if self.json {
-                escape_json(&to_json(&request, &report).to_string())
-            } else {
-                describe(&report)
-            };
-            verdict(writeln!(io::stdout(), "{text}"), report.is_done)
+            let Output { text, json, is_ok } = work(&client, to, limit).await?;
+            let text = if self.json { escape_json(&json.to_string()) } else { text };
+            verdict(writeln!(io::stdout(), "{text}"), is_ok)
         })
     }
 }
 
+struct Output {
+    text: String,
+    json: Value,
+    is_ok: bool,
+}
+
+async fn ask(
+    client: &ClusterTransport,
+    to: &Address,
+    request: &Request,
+    limit: Duration,
+) -> Result<Report, Failure> {
+    operate(client, to, request, limit).await.map_err(|error| {
+        let kind = match error {
+            NoReport::Refused { .. } | NoReport::NotAdmitted => "refused",
+            NoReport::Silent | NoReport::Failed(_) => "no_response",
+        };
+        crate::say(&format!("{kind}: {error}"));
+        Failure::Code(NOT_HANDLED, String::new())
+    })
+}
+
 fn to_json(request: &Request, report: &Report) -> Value {
-    let Report { is_done, status, waits_for, view, members } = report;
+    let Report { is_done, status, waits_for, view, members, .. } = report;
     if *request == Request::Status {
         return json!({ "ok": is_done, "status": status, "waits_for": waits_for });
     }

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use atomr_core::actor::{ActorPath, ActorRef, Sender as AtomrSender};
+use bytes::BytesMut;
 use serde::de::{DeserializeOwned, Error};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
 use tokio::task::coop;
 
 use super::checks::MAX_PATH;
@@ -26,6 +27,8 @@ use crate::wire::frame::FrameError;
 tokio::task_local! {
     /// The node for which a message is being decoded, and the age of that message. The handles in it send through that node.
     static RECEIVER: (Arc<ActorsCore>, Duration);
+    /// Set while a message is being encoded.
+    static ENCODING: ();
 }
 
 impl ActorsCore {
@@ -38,6 +41,22 @@ impl ActorsCore {
     ) -> Result<M, String> {
         RECEIVER.sync_scope((self.arc(), age), || raw::decode_from(sender, payload))
     }
+}
+
+/// Appends a message that may hold handles.
+#[inline]
+pub(super) fn encode_message<M: Serialize>(
+    message: &M,
+    buf: &mut BytesMut,
+) -> Result<(), FrameError> {
+    ENCODING.sync_scope((), || raw::encode(message, buf))
+}
+
+/// Fails outside of a message, where the `reference` could never be read again. The error says what to do `instead`.
+pub(crate) fn check_encoding<E: ser::Error>(reference: &str, instead: &str) -> Result<(), E> {
+    ENCODING.try_with(|_| ()).map_err(|_| {
+        E::custom(format_args!("{reference} can only be in a message to an actor or an entity, or in its reply: {instead}"))
+    })
 }
 
 /// Whether this thread is decoding a message.
@@ -116,7 +135,7 @@ impl<M: Serialize + Send + 'static> ActorHandle<M> {
         Self { typed, encode, actor, actors: Arc::clone(actors) }
     }
 
-    pub(super) fn at(actors: &Arc<ActorsCore>, path: &str) -> Result<Self, AddressError> {
+    pub(crate) fn at(actors: &Arc<ActorsCore>, path: &str) -> Result<Self, AddressError> {
         split(path).map(|(address, path)| Self::new(actors, &address, path))
     }
 
@@ -264,8 +283,11 @@ impl<M: Send + 'static> Hash for ActorHandle<M> {
     }
 }
 
+/// Works only in a message. To store a handle, store its [`path`](ActorHandle::path) as text.
 impl<M: Send + 'static> Serialize for ActorHandle<M> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let instead = "store `path().to_string()`, and get the handle back with `handle_at`";
+        check_encoding("an `ActorHandle`", instead)?;
         serializer.serialize_str(&format!("{}{}", self.actor.address, self.actor.target))
     }
 }

@@ -1,6 +1,6 @@
 //! What a [`Cluster`](crate::atomr::Cluster) tells its actors.
 
-use super::RemoteActors;
+use super::{ActorsCore, RemoteActors};
 use crate::wire::address::{Address, Incarnation};
 
 impl RemoteActors {
@@ -14,9 +14,11 @@ impl RemoteActors {
         *self.core.members.lock() = members.collect();
         self.core.startup.end_soon();
     }
+}
 
+impl ActorsCore {
     pub(crate) fn on_removed(&self, member: &Address, process: Incarnation) {
-        let transport = self.core.transport.upgrade();
+        let transport = self.transport.upgrade();
         if let Some(peer) = transport.and_then(|transport| transport.known_peer(member)) {
             peer.mark_removed(process);
         }

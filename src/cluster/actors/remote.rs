@@ -10,12 +10,12 @@ use atomr_core::actor::{
 use bytes::BytesMut;
 use serde::Serialize;
 
+use super::handle::encode_message;
 use super::{ActorsCore, REPLY, STOP, TERMINATED, UNWATCH, WATCH};
 use crate::error::{CallError, PeerError, SendError};
 use crate::messaging::mailbox::{Trace, Undeliverable};
 use crate::messaging::sink::{Obstacle, Undelivered};
 use crate::node_state::NodeState;
-use crate::payload::raw;
 use crate::payload::scratch::Scratch;
 use crate::peer::Peer;
 use crate::transport::{WeakTransport, no_peer};
@@ -59,7 +59,7 @@ const ENCODED: u32 = u32::MAX - 2;
 pub(super) fn typed<M: Serialize + Send + 'static>(actor: Arc<dyn RemoteRef>) -> ActorRef<M> {
     let serialize = |message: M, sender: Option<ActorPath>| {
         let mut payload = BytesMut::new();
-        let (serializer_id, payload) = match raw::encode(&message, &mut payload) {
+        let (serializer_id, payload) = match encode_message(&message, &mut payload) {
             Ok(()) => (ENCODED, payload.into()),
             Err(FrameError::TooLarge { len, .. }) => (TOO_LARGE, len.to_ne_bytes().into()),
             Err(error) => (NOT_ENCODED, error.to_string().into_bytes()),
@@ -71,7 +71,7 @@ pub(super) fn typed<M: Serialize + Send + 'static>(actor: Arc<dyn RemoteRef>) ->
 
 pub(super) fn encode<M: Serialize>(message: &M) -> Result<Scratch, FrameError> {
     let mut payload = Scratch::new();
-    raw::encode(message, &mut payload.0)?;
+    encode_message(message, &mut payload.0)?;
     Ok(payload)
 }
 
@@ -83,7 +83,7 @@ pub(crate) fn encode_behind<M: Serialize>(
     let mut payload = Scratch::new();
     header.encode(&mut payload.0);
     let header_len = payload.len();
-    match raw::encode(message, &mut payload.0) {
+    match encode_message(message, &mut payload.0) {
         Ok(()) => Ok(payload),
         Err(error) => {
             payload.0.truncate(header_len);

@@ -12,9 +12,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::time::Instant;
 
 use super::asker::Asker;
-use super::handle::{age_of_message, is_decoding, receiver};
+use super::handle::{age_of_message, check_encoding, encode_message, is_decoding, receiver};
 use super::{ActorsCore, NO_REPLY, REPLY, REPLY_PATH};
-use crate::payload::raw;
 use crate::payload::scratch::Scratch;
 use crate::util::tasks::after;
 use crate::wire::address::Incarnation;
@@ -84,7 +83,7 @@ impl<R> ReplyTo<R> {
     {
         let asker = || self.actors.remote(self.ask.asker.address(), REPLY_PATH);
         let mut payload = self.header();
-        let encoded = raw::encode(&reply, &mut payload.0);
+        let encoded = encode_message(&reply, &mut payload.0);
         let tell = to_asker(REPLY, &payload);
         match encoded.and_then(|()| frame::check_len(tell.encoded_len())) {
             Ok(_) if *self.ask.asker.address() != self.actors.own && self.queue(&tell) => {}
@@ -158,6 +157,7 @@ impl<R> fmt::Debug for ReplyTo<R> {
 
 impl<R> Serialize for ReplyTo<R> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        check_encoding("a `ReplyTo`", "it ends with its ask, so keep it in memory")?;
         self.is_spent.store(true, Ordering::Relaxed);
         AskId { micros_left: micros(self.time_left()), ..self.ask.clone() }.serialize(serializer)
     }

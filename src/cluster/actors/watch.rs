@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use atomr_core::actor::{ActorPath, ActorRef, UntypedActorRef};
+use atomr_core::actor::{ActorPath, ActorRef};
 use tokio::time::Instant;
 
 use super::{ActorsCore, RemoteActor, SelectionError, UNWATCH, WATCH};
@@ -35,11 +35,29 @@ pub(super) struct WatchedNode {
 }
 
 struct Watch {
-    watcher: UntypedActorRef,
-    watcher_has_stopped: Box<dyn Fn() -> bool + Send>,
+    watcher: Box<dyn Watcher>,
     target: Arc<RemoteActor>,
     /// The process that has the actor. `None` until the node is connected, because the request may reach the next process.
     process: Option<Incarnation>,
+}
+
+/// An actor or an entity that watches.
+pub(crate) trait Watcher: Send + 'static {
+    fn has_stopped(&self) -> bool;
+
+    /// The actor at this path has stopped.
+    fn on_terminated(&self, actor: ActorPath);
+}
+
+impl<M: Send + 'static> Watcher for ActorRef<M> {
+    fn has_stopped(&self) -> bool {
+        self.is_terminated()
+    }
+
+    fn on_terminated(&self, actor: ActorPath) {
+        // In spite of its name, this passes `Terminated` to the watcher itself.
+        self.as_untyped().notify_watchers(actor);
+    }
 }
 
 /// A node's present connection.
@@ -58,7 +76,7 @@ impl WatchedNode {
     fn remove_stopped_watchers(&mut self) {
         let count = SWEPT_WATCHES + 2 * std::mem::take(&mut self.added);
         let mut rest = self.watches.range(std::mem::take(&mut self.swept_to)..);
-        let stopped = rest.by_ref().take(count).filter(|(_, watch)| (watch.watcher_has_stopped)());
+        let stopped = rest.by_ref().take(count).filter(|(_, watch)| watch.watcher.has_stopped());
         let stopped = Vec::from_iter(stopped.map(|(paths, _)| paths.clone()));
         self.swept_to = rest.next().map(|(paths, _)| paths.clone()).unwrap_or_default();
         for paths in stopped {
@@ -89,15 +107,16 @@ impl Watch {
     }
 
     fn terminated(self) {
-        // In spite of its name, this passes `Terminated` to the watcher itself.
-        self.watcher.notify_watchers(self.target.path.clone());
+        self.watcher.on_terminated(self.target.path.clone());
     }
 }
 
 impl ActorsCore {
-    pub(super) fn watch<M: Send + 'static>(
+    /// `name` is the path of the `watcher`, without the address.
+    pub(crate) fn watch(
         &self,
-        watcher: &ActorRef<M>,
+        watcher: impl Watcher,
+        name: String,
         target: &ActorPath,
     ) -> Result<(), SelectionError> {
         let address = Address::try_from(&target.address).map_err(SelectionError::Address)?;
@@ -108,17 +127,15 @@ impl ActorsCore {
         };
         self.start_monitor();
         let connection = self.connection(&address);
-        let paths = (target.target.clone(), watcher.path().to_string_without_address());
+        let paths = (target.target.clone(), name);
         let mut nodes = self.watches.lock();
         let association = associations + u64::from(connection.is_none());
         let node =
             nodes.entry(address).or_insert(WatchedNode { association, ..Default::default() });
         // An actor that watches again still wants to hear of the actor that was there before.
         let before = node.watches.get(&paths).and_then(|before| before.process);
-        let typed = watcher.clone();
         let watch = Watch {
-            watcher: watcher.as_untyped(),
-            watcher_has_stopped: Box::new(move || typed.is_terminated()),
+            watcher: Box::new(watcher),
             target: Arc::clone(&target),
             process: before.or(connection.map(|connection| connection.process)),
         };
@@ -130,9 +147,8 @@ impl ActorsCore {
         Ok(())
     }
 
-    pub(super) fn unwatch(&self, watcher: &ActorPath, target: &ActorPath) {
+    pub(crate) fn unwatch(&self, watcher: String, target: &ActorPath) {
         let Ok(address) = Address::try_from(&target.address) else { return };
-        let watcher = watcher.to_string_without_address();
         let paths = (target.to_string_without_address(), watcher);
         if let Some(watch) = self.remove(&address, &paths) {
             watch.target.notify(UNWATCH, &paths.1);

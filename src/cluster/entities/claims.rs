@@ -117,6 +117,11 @@ impl Claims {
         }
     }
 
+    /// Whether no other host runs an entity of this member.
+    pub(super) fn is_complete(&self, placement: &Placement) -> bool {
+        self.all_hosts_have_said(placement, Running::is_empty)
+    }
+
     /// Whether each other host is cleared, or has sent a handover of the present epoch whose list `is_enough`.
     fn all_hosts_have_said(
         &self,

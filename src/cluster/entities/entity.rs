@@ -1,18 +1,13 @@
-//! What an application implements and declares: [`Entity`], [`EntityKind`], and the [`Instance`] that it gets.
+//! What an application implements and declares: [`Entity`] and [`EntityKind`].
 
-use std::fmt;
-use std::marker::PhantomData;
-use std::sync::Arc;
 use std::time::Duration;
 
 use atomr_core::supervision::SupervisorStrategy;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::Region;
-use super::naming;
-use super::reference::EntityRef;
-use super::slot::Slot;
+use super::instance::Instance;
+use super::lister::KeyList;
 
 /// As in Akka.
 const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_mins(2);
@@ -28,7 +23,7 @@ pub type StartFailure = Box<dyn std::error::Error + Send + Sync>;
 /// It has the methods of atomr's `Actor` that an entity needs. It is a trait of its own, because the node must check its lease before
 /// each handler, and atomr lets nobody step in there.
 pub trait Entity: Sized + Send + 'static {
-    /// Its messages, which may hold a [`ReplyTo`](crate::atomr::ReplyTo), an [`EntityRef`] or an [`ActorHandle`](crate::atomr::ActorHandle).
+    /// Its messages, which may hold a [`ReplyTo`](crate::atomr::ReplyTo), an [`EntityRef`](crate::atomr::EntityRef) or an [`ActorHandle`](crate::atomr::ActorHandle).
     type Msg: Serialize + DeserializeOwned + Send + 'static;
 
     /// Handles one message at a time. An ask whose reply would come too late is skipped, and reported as unhandled.
@@ -59,71 +54,6 @@ pub trait Entity: Sized + Send + 'static {
     }
 }
 
-/// One life of an [`Entity`], from its start to its stop.
-pub struct Instance<E> {
-    pub(super) region: Arc<Region>,
-    pub(super) slot: Arc<Slot>,
-    pub(super) fence: u64,
-    pub(super) entity: PhantomData<fn(E)>,
-}
-
-impl<E> Instance<E> {
-    /// The entity's key, which is empty for a singleton.
-    pub fn key(&self) -> &str {
-        naming::split(&self.slot.path).map_or("", |(_, key)| key)
-    }
-
-    /// The fencing number. It is greater than that of each earlier instance of this key. Let your store remember the greatest that it
-    /// has seen for the key, also in a read, and refuse a lower one. That stops an instance whose process was paused in the middle of
-    /// a handler. If the store refuses this number, fail the start or panic, so that a new instance follows. So does
-    /// [`stop`](Self::stop), but only with the next message.
-    #[doc(alias("fencing_token", "epoch"))]
-    pub fn fence(&self) -> u64 {
-        self.fence
-    }
-
-    /// Whether this is still certain to be the only instance. It is when a handler starts. Check it in long handlers, and in tasks
-    /// that the entity has spawned.
-    pub fn has_lease(&self) -> bool {
-        self.slot.is_run_by(self.fence) && self.region.host.has_lease()
-    }
-
-    /// Stops this instance after the present message. The next message starts a new one.
-    pub fn stop(&self) {
-        self.slot.stop(self.fence);
-    }
-
-    /// Waits until this instance is asked to stop, or has ended. Its key is moving, its member is leaving, or it was idle or has called
-    /// [`stop`](Self::stop). The key's next instance waits for the present handler, so a long one should save its work and return. Cancel-safe.
-    #[doc(alias("cancelled", "cancellation_token", "deactivation"))]
-    pub async fn stop_requested(&self) {
-        self.slot.stop_requested(self.fence).await;
-    }
-
-    /// A reference to this entity, which also reaches its later instances.
-    pub fn self_ref(&self) -> EntityRef<E::Msg>
-    where
-        E: Entity,
-    {
-        EntityRef::at(&self.region, &self.slot.path)
-    }
-}
-
-impl<E> Clone for Instance<E> {
-    fn clone(&self) -> Self {
-        Self { region: Arc::clone(&self.region), slot: Arc::clone(&self.slot), ..*self }
-    }
-}
-
-impl<E> fmt::Debug for Instance<E> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Instance")
-            .field("path", &self.slot.path)
-            .field("fence", &self.fence)
-            .finish()
-    }
-}
-
 /// The name and the settings of a kind of entity, or of a singleton. A name alone converts into it.
 #[derive(Debug, Clone)]
 #[must_use]
@@ -132,6 +62,7 @@ pub struct EntityKind {
     pub(crate) role: Option<String>,
     pub(super) idle_timeout: Duration,
     pub(super) hook_timeout: Duration,
+    pub(super) start_keys: Option<KeyList>,
 }
 
 impl EntityKind {
@@ -142,6 +73,7 @@ impl EntityKind {
             role: None,
             idle_timeout: DEFAULT_IDLE_TIMEOUT,
             hook_timeout: DEFAULT_HOOK_TIMEOUT,
+            start_keys: None,
         }
     }
 
@@ -164,6 +96,21 @@ impl EntityKind {
     #[doc(alias("start_timeout", "stop_timeout", "activation_timeout"))]
     pub fn hook_timeout(self, hook_timeout: Duration) -> Self {
         Self { hook_timeout, ..self }
+    }
+
+    /// The keys that `list` returns start without a message. It usually reads them from your store, such as those of all open auctions.
+    ///
+    /// A member calls it whenever it may have got further keys: when it joins, and when another one has left or crashed. It then starts the
+    /// listed keys that it owns. If `list` fails or exceeds the [`hook_timeout`](Self::hook_timeout), or a listed key cannot start, it warns and calls
+    /// `list` again, after 1 to 16 s. Only the members' memory limits the number of keys.
+    ///
+    /// A listed entity still stops when it is idle, unless it calls [`Instance::keep_alive`].
+    #[doc(alias("remember_entities", "reminders"))]
+    pub fn start_keys<F>(self, list: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<Vec<String>, StartFailure>> + Send + 'static,
+    {
+        Self { start_keys: Some(KeyList::new(list)), ..self }
     }
 }
 

@@ -8,11 +8,13 @@ use tokio::sync::Notify;
 
 use super::Region;
 use super::claims::{Claims, Handover, Running};
+use super::counters::Counters;
 use super::delivery::{Delivery, Envelope, send_back};
 use super::hook_timer::HookTimer;
 use super::interruptions::Interruptions;
 use super::kind::Kind;
 use super::life;
+use super::lister::Lister;
 use super::naming::{self, EntityError};
 use super::placement::{Key, KindId, Placement, ProcessId};
 use super::residents::Residents;
@@ -23,6 +25,7 @@ use crate::messaging::mailbox::{Backlog, bytes_in_mailbox};
 use crate::messaging::sink::{Arrival, Obstacle, Undelivered};
 use crate::node_state::NodeState;
 use crate::telemetry::event::Interruption;
+use crate::telemetry::stats::KindStats;
 use crate::util::sync::RwLock;
 use crate::util::tasks::BoxFuture;
 use crate::wire::mailbox::Return;
@@ -44,6 +47,8 @@ pub(super) struct Host {
 #[derive(Default)]
 struct HostState {
     kinds: BTreeMap<KindId, Arc<Kind>>,
+    /// By the name of the kind. They outlast the `kinds`.
+    counters: BTreeMap<Arc<str>, Arc<Counters>>,
     slots: foldhash::HashMap<Arc<str>, Arc<Slot>>,
     placement: Arc<Placement>,
     claims: Claims,
@@ -54,7 +59,6 @@ struct HostState {
     started_in_term: u32,
     /// Whether an instance has failed or stopped itself in this term, as one does that its store refuses.
     may_be_refused: bool,
-    live: u64,
     moved: u64,
 }
 
@@ -79,14 +83,19 @@ impl Host {
         self.member.get().is_some_and(|(_, has_lease)| has_lease())
     }
 
-    pub(super) fn declare(&self, name: &str, kind: Kind) -> Result<(), EntityError> {
+    pub(super) fn declare(&self, region: &Region, kind: Kind) -> Result<(), EntityError> {
         let mut state = self.state.write();
-        let id = KindId::of(name);
+        let id = KindId::of(&kind.name);
         if state.kinds.contains_key(&id) {
-            return Err(EntityError::AlreadyDeclared(name.into()));
+            return Err(EntityError::AlreadyDeclared(kind.name.to_string()));
         }
         if !state.is_closed {
-            state.kinds.insert(id, Arc::new(kind));
+            let kind = Arc::new(kind);
+            if kind.lister.is_some() {
+                region.node.application.spawn(Lister::run(region.arc(), Arc::clone(&kind)));
+            }
+            state.counters.insert(Arc::clone(&kind.name), Arc::clone(&kind.counters));
+            state.kinds.insert(id, kind);
         }
         Ok(())
     }
@@ -99,10 +108,16 @@ impl Host {
         Arc::clone(&self.state.read().placement)
     }
 
-    /// How many entities are running, and how many have moved away.
-    pub(super) fn counts(&self) -> (u64, u64) {
+    /// Those of each kind, and how many entities have moved away.
+    pub(super) fn counts(&self) -> (Vec<KindStats>, u64) {
         let state = self.state.read();
-        (state.live, state.moved)
+        (state.counters.iter().map(|(name, counters)| counters.read(name)).collect(), state.moved)
+    }
+
+    /// Whether no other member still runs an entity of this one.
+    pub(super) fn is_handover_complete(&self) -> bool {
+        let state = self.state.read();
+        state.claims.is_complete(&state.placement)
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -174,6 +189,15 @@ impl Host {
         self.enqueue(&slot, &kind, arrival, envelope)
     }
 
+    /// Starts the entity at `path` without a message, if this member owns it. Returns `false` if it has no memory for that.
+    pub(super) fn want(&self, region: &Region, kind: &Arc<Kind>, path: &str, key: Key) -> bool {
+        let mut state = self.state.write();
+        if state.is_closed || !state.placement.owns(key) {
+            return true;
+        }
+        state.slot(region, kind, path, key).map(|slot| slot.want()).is_some()
+    }
+
     /// Call this under the lock, so that the placement stays the same.
     fn enqueue(
         &self,
@@ -198,7 +222,9 @@ impl Host {
             let changed = self.changed.notified();
             {
                 let state = &mut *self.state.write();
-                let is_wanted = is_wanted && !state.is_closed && state.placement.owns(slot.key);
+                let is_wanted = (is_wanted || slot.is_wanted())
+                    && !state.is_closed
+                    && state.placement.owns(slot.key);
                 if slot.bytes() == 0 && !is_wanted {
                     state.remove(slot);
                     if state.is_closed && state.slots.is_empty() {
@@ -210,7 +236,7 @@ impl Host {
                     && state.started_in_term < MAX_INSTANCES
                     && self.has_lease()
                 {
-                    state.live += 1;
+                    slot.counters.live.add(1);
                     state.started_in_term += 1;
                     let fence = state.placement.term.fence(state.started_in_term);
                     slot.begin(fence);
@@ -229,7 +255,7 @@ impl Host {
         has_failed: bool,
     ) -> Option<Order> {
         let mut state = self.state.write();
-        state.live -= 1;
+        slot.counters.live.subtract(1);
         if state.end_departure(slot) {
             tracing::debug!(entity = ?slot.path, "an entity has stopped here, and moves to its new owner");
             state.moved += 1;
@@ -264,6 +290,13 @@ impl Host {
         if has_had_break || placement.epoch != before.epoch {
             state.release(region, has_had_break.then_some(Interruption::LeaseLost));
             state.start_singletons(region);
+            for (id, kind) in &state.kinds {
+                if let Some(lister) = &kind.lister
+                    && placement.may_have_gained(*id, &before)
+                {
+                    lister.gained.notify_one();
+                }
+            }
             tracing::debug!(
                 epoch = placement.epoch,
                 hosts = placement.hosts.len(),
@@ -347,7 +380,7 @@ impl HostState {
             Some(_) => residents.charge(bytes),
             None => residents.make_room(bytes)?,
         };
-        let slot = Arc::new(Slot::new(path.into(), key, bytes));
+        let slot = Arc::new(Slot::new(path.into(), key, bytes, Arc::clone(&kind.counters)));
         if self.is_closed {
             slot.close();
         }
@@ -395,7 +428,7 @@ impl HostState {
     fn start_singletons(&mut self, region: &Region) {
         for kind in Vec::from_iter(self.kinds.values().cloned()) {
             let Some(path) = &kind.singleton else { continue };
-            let key = Key::new(naming::split(path).map_or("", |(name, _)| name), path);
+            let key = Key::new(&kind.name, path);
             if self.placement.owns(key) {
                 self.slot(region, &kind, path, key);
             }

@@ -6,7 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Region;
-use super::entity::{Entity, EntityKind, Instance, StartFailure};
+use super::counters::Counters;
+use super::entity::{Entity, EntityKind, StartFailure};
+use super::instance::Instance;
+use super::lister::Lister;
 use super::retries::Retries;
 use super::serving::{End, serve};
 use super::slot::Slot;
@@ -16,6 +19,10 @@ use crate::util::tasks::BoxFuture;
 const OVERHEAD_BYTES: usize = 2560;
 
 pub(super) struct Kind {
+    pub(super) name: Arc<str>,
+    pub(super) counters: Arc<Counters>,
+    /// Set if the application lists keys to start.
+    pub(super) lister: Option<Lister>,
     pub(super) manifest: &'static str,
     /// Set for a singleton, which starts without a message.
     pub(super) singleton: Option<Arc<str>>,
@@ -58,6 +65,9 @@ impl Kind {
             })
         };
         Self {
+            name: settings.name.as_str().into(),
+            counters: Arc::default(),
+            lister: settings.start_keys.clone().map(Lister::new),
             manifest: type_name::<E::Msg>(),
             singleton,
             hook_timeout,

@@ -1,6 +1,6 @@
 //! The task of one entity on its owner. It runs one instance after another, for as long as there are messages.
 
-use std::panic::AssertUnwindSafe;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,16 +9,20 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use tracing::Instrument;
+
 use super::Region;
 use super::caller::Caller;
 use super::delivery::send_back;
 use super::kind::{Kind, Serving};
+use super::naming;
 use super::retries::Attempts;
 use super::serving::{End, text_of};
 use super::slot::{Order, Slot};
 use crate::node_state::memory::Charge;
 use crate::telemetry::event::Interruption;
 use crate::util::backoff::jittered;
+use crate::util::logging::unfiltered_span;
 use crate::util::text::{MAX_ERROR_BYTES, escape_truncated};
 use crate::wire::mailbox::Return;
 
@@ -76,6 +80,8 @@ struct Life<'a> {
 /// The entity's `memory` is charged until its task ends.
 pub(super) fn spawn(region: &Region, kind: Arc<Kind>, slot: Arc<Slot>, memory: Charge) {
     let path = Arc::clone(&slot.path);
+    let (name, key) = naming::split(&path).unwrap_or_default();
+    let span = unfiltered_span!(parent: None, "entity", kind = name, key);
     let shared = region.arc();
     let task = async move {
         let _memory = memory;
@@ -98,7 +104,7 @@ pub(super) fn spawn(region: &Region, kind: Arc<Kind>, slot: Arc<Slot>, memory: C
             }
         }
     };
-    region.node.application.spawn(Caller::scope(region.arc(), path, task));
+    region.node.application.spawn(Caller::scope(region.arc(), path, task).instrument(span));
 }
 
 impl Life<'_> {
@@ -112,15 +118,21 @@ impl Life<'_> {
             Ok(Some(serving)) => self.serve(serving).await,
             Ok(None) => End::Aborted,
             Err(failure) => {
+                slot.counters.failed_starts.add(1);
+                self.end_triggers();
                 host.on_stopped(region, slot, true);
                 return Err(failure);
             }
         };
+        self.end_triggers();
         host.residents.on_stopped(slot, fence);
         let has_failed = matches!(end, End::Panicked { .. } | End::Quit);
         let order = host.on_stopped(region, slot, has_failed);
         self.is_wanted =
             self.kind.singleton.is_some() && (has_failed || order != Some(Order::Stop));
+        if slot.is_kept_alive() && (has_failed || order >= Some(Order::Move)) {
+            slot.want();
+        }
         match end {
             End::Quit => {
                 return Err(NotStarted::failed("it has stopped itself before its first message"));
@@ -135,6 +147,11 @@ impl Life<'_> {
         self.failures = 0;
         self.skipped = 0;
         Ok(())
+    }
+
+    fn end_triggers(&self) {
+        // The hook has reported a destructor that panics, and nothing is left to do about it.
+        let _ = catch_unwind(AssertUnwindSafe(|| self.slot.triggers.close()));
     }
 
     /// `None` if the instance is aborted meanwhile.
@@ -175,6 +192,7 @@ impl Life<'_> {
         let Self { region, slot, .. } = *self;
         let unfinished = &region.node.unfinished_entities;
         unfinished.fetch_add(1, Ordering::Relaxed);
+        slot.counters.starts.add(1);
         slot.note_started();
         let aborted = async {
             slot.aborted().await;
@@ -210,6 +228,10 @@ impl Life<'_> {
         let report_if_due = |failures: u32| {
             if failures >= MAX_FAILURES {
                 send_back(region, &slot.path, slot.take_all(), Some(Return::StartFailed(&error)));
+                // The key may be gone from the store, so only a new list keeps it starting.
+                if let Some(lister) = kind.lister.as_ref().filter(|_| slot.unwant()) {
+                    lister.failed.notify_one();
+                }
             }
         };
         let pause_after = |failures: u32| {

@@ -6,7 +6,7 @@ pub(super) const PATH_PREFIX: &str = "/entity/";
 const MAX_NAME_BYTES: usize = 128;
 const MAX_KEY_BYTES: usize = 1024;
 
-/// Why entities cannot be declared, or a key cannot be used.
+/// Why entities cannot be declared, a key cannot be used, or an instance gets no timer or watch.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EntityError {
@@ -34,6 +34,16 @@ pub enum EntityError {
     /// This node already hosts entities or a singleton of this name.
     #[error("{0:?} is already declared on this node: keep and clone the result of the first call")]
     AlreadyDeclared(String),
+    /// The instance has as many timers and watches as it may.
+    #[error("an instance may have {max} timers and watches at a time")]
+    #[non_exhaustive]
+    TooManyTriggers {
+        /// The limit.
+        max: usize,
+    },
+    /// The interval of a timer is zero.
+    #[error("the interval of a timer must not be zero")]
+    ZeroInterval,
 }
 
 pub(super) fn path(name: &str, key: &str) -> Result<String, EntityError> {

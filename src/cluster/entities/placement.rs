@@ -68,6 +68,8 @@ impl Participant {
 /// What a view of the membership says about entities, as one member sees it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Placement {
+    /// The founder. A client may see one cluster after another.
+    pub(crate) cluster: Option<ProcessId>,
     /// Counts the changes of `owners`.
     pub(crate) epoch: u64,
     /// Of the instances that start now.
@@ -98,6 +100,17 @@ impl Placement {
 
     pub(crate) fn owns(&self, key: Key) -> bool {
         self.owner(key).is_some_and(|owner| Some(owner.process) == self.own)
+    }
+
+    /// Whether this member may own keys of this `kind` that it has not run all the time since the placement `before`.
+    pub(super) fn may_have_gained(&self, kind: KindId, before: &Self) -> bool {
+        let [now, then] = [self, before].map(|placement| {
+            BTreeSet::from_iter(
+                placement.owners.get(&kind).into_iter().flatten().map(|it| it.process),
+            )
+        });
+        let Some(own) = self.own.filter(|own| now.contains(own)) else { return false };
+        !then.contains(&own) || !then.is_subset(&now) || self.host_since != before.host_since
     }
 
     pub(crate) fn others(&self) -> impl Iterator<Item = &Participant> {

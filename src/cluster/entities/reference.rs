@@ -23,7 +23,7 @@ use super::link::Link;
 use super::naming::{self, EntityError};
 use super::route::{Progress, Route};
 use crate::cluster::actors::ask::{Ask, Pending, loss_at};
-use crate::cluster::actors::handle::receiver;
+use crate::cluster::actors::handle::{check_encoding, receiver};
 use crate::cluster::actors::remote::encode_behind;
 use crate::cluster::actors::reply_to::ReplyTo;
 use crate::error::{AssociationError, CallError, SendError};
@@ -33,7 +33,8 @@ use crate::util::tasks::after;
 use crate::util::yielding::consume_budget;
 use crate::wire::mailbox::AskHeader;
 
-/// All entities of one kind, whose messages are of the type `M`; made by [`Cluster::entities`](crate::atomr::Cluster::entities).
+/// All entities of one kind, whose messages are of the type `M`; made by [`Cluster::entities`](crate::atomr::Cluster::entities),
+/// [`ClusterClient::entities`](crate::atomr::ClusterClient::entities) or [`Instance::entities`](crate::atomr::Instance::entities).
 #[doc(alias("sharding", "grains", "ShardRegion"))]
 pub struct Entities<M> {
     region: Arc<Region>,
@@ -42,8 +43,9 @@ pub struct Entities<M> {
 }
 
 impl<M> Entities<M> {
-    pub(super) fn new(region: &Arc<Region>, name: Arc<str>) -> Self {
-        Self { region: Arc::clone(region), name, messages: PhantomData }
+    pub(crate) fn new(region: &Arc<Region>, name: &str) -> Result<Self, EntityError> {
+        naming::path(name, "")?;
+        Ok(Self { region: Arc::clone(region), name: name.into(), messages: PhantomData })
     }
 
     /// Returns a reference to the entity with this `key`. Its first message starts it.
@@ -315,8 +317,13 @@ impl<M> Hash for EntityRef<M> {
     }
 }
 
+/// Works only in a message. To store a reference, store its [`key`](EntityRef::key).
 impl<M> Serialize for EntityRef<M> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        check_encoding(
+            "an `EntityRef`",
+            "store its `key()`, and get it back with `Entities::get`",
+        )?;
         serializer.serialize_str(self.path())
     }
 }

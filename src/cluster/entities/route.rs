@@ -141,7 +141,7 @@ impl Route {
         let is_leaving = region.host.is_closed();
         let map = region.router.map.read();
         let is_last = map.is_final || (is_leaving && map.has_last_owner(self.key));
-        let has_owner = map.link(self.key).is_some_and(|link| link.epoch >= state.min_epoch);
+        let has_owner = map.link(self.key).is_some_and(|link| Some(link.header()) != state.refused);
         region.node.is_closing() || (is_last && !has_owner)
     }
 
@@ -169,7 +169,7 @@ impl Route {
         let map = region.router.map.read();
         let link = map
             .link(self.key)
-            .filter(|link| link.epoch >= state.min_epoch)
+            .filter(|link| Some(link.header()) != state.refused)
             .ok_or(Wait::Placement)?;
         check(link)?;
         state.link = Some(Arc::clone(link));
@@ -300,7 +300,7 @@ impl Route {
         let is_of_link = state.link.as_ref().is_some_and(|link| link.header() == envelope.owner);
         let cause = match cause {
             Return::Moved { arrival } if is_of_link => {
-                state.min_epoch = envelope.owner.epoch + 1;
+                state.refused = Some(envelope.owner);
                 self.close(region, &mut state);
                 state.count(&held);
                 let order = (arrival, state.returned.len());

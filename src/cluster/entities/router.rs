@@ -28,6 +28,8 @@ pub(super) struct Router {
     past: Mutex<Vec<Weak<Link>>>,
     /// Each message that a route holds has a clone.
     pub(super) held: Arc<()>,
+    /// Why a client knows no member.
+    pub(super) why_no_placement: Mutex<Option<String>>,
     /// For each kind that this node has declared but does not host, the role that it lacks.
     pub(super) roles: Mutex<BTreeMap<KindId, String>>,
 }
@@ -87,8 +89,11 @@ impl Router {
         if let Some(link) = map.link(route.key) {
             return CallError::NotConnected(link.peer.presence().why_unreachable);
         }
-        if map.placement.own.is_none() {
-            return CallError::Unavailable("this node has not joined a cluster".into());
+        if map.placement.members.is_empty() {
+            let cause = self.why_no_placement.lock().clone();
+            return CallError::Unavailable(
+                cause.unwrap_or("this node has not joined a cluster".into()),
+            );
         }
         let name = naming::split(&route.path).map_or("", |(name, _)| name);
         CallError::Unavailable(match self.roles.lock().get(&route.key.kind) {
@@ -131,7 +136,7 @@ impl Router {
         let mut map = self.map.write();
         let mut past = self.past.lock();
         past.retain(|link| link.strong_count() > 0);
-        if placement.epoch != map.placement.epoch {
+        if (placement.cluster, placement.epoch) != (map.placement.cluster, map.placement.epoch) {
             past.extend(std::mem::take(&mut map.links).values().map(Arc::downgrade));
             for owner in placement.owners.values().flatten() {
                 if !map.links.contains_key(&owner.process)

@@ -10,20 +10,23 @@ use atomr_core::supervision::{Directive, PanicPayload};
 use futures_util::FutureExt;
 use futures_util::future::{Either, select};
 use tokio::task::coop;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, Sleep, sleep};
 
 use super::Region;
 use super::caller::Caller;
 use super::delivery::{Delivery, send_back};
 use super::durations::Durations;
-use super::entity::{Entity, Instance};
+use super::entity::Entity;
+use super::instance::Instance;
 use super::slot::{Next, Order};
+use super::triggers::Source;
 use crate::cluster::actors::checks::compare_types;
-use crate::messaging::mailbox::{Backlog, Fate};
+use crate::messaging::mailbox::{Backlog, Deferral, Fate};
 use crate::telemetry::event::Interruption;
-use crate::util::tasks::after;
+use crate::util::tasks::{after, has_passed};
 use crate::util::text::{MAX_ERROR_BYTES, escape_truncated};
 use crate::wire::mailbox::Return;
+use crate::wire::mailbox::micros;
 
 /// How an instance has ended.
 #[derive(Clone, Copy)]
@@ -40,6 +43,12 @@ pub(super) enum End {
     Aborted,
 }
 
+/// What a handler begins with.
+enum Work<M> {
+    Message(M, Deferral),
+    Trigger(Source),
+}
+
 enum Unfinished {
     Panicked(Box<dyn Any + Send>),
     Cancelled,
@@ -51,14 +60,17 @@ pub(super) async fn serve<E: Entity>(
     idle_timeout: Duration,
     hook_timeout: Duration,
 ) -> End {
-    let Instance { region, slot, fence, .. } = &instance;
+    let Instance { region, slot, .. } = &instance;
     let host = &region.host;
     let mut has_served = false;
     let mut durations = Durations::default();
     // When the last handler has ended, unless the entity has been idle since.
     let mut last_end = None;
+    // When the last message has ended, if no further one has come. Triggers do not count.
+    let mut idle_since = None;
+    let mut has_fired = false;
     // Postponing a timer takes no lock, unlike starting one.
-    let mut idle = pin!(sleep(idle_timeout));
+    let mut timer = pin!(sleep(idle_timeout));
     loop {
         coop::consume_budget().await;
         // Nothing waits between this check and the handler.
@@ -66,31 +78,34 @@ pub(super) async fn serve<E: Entity>(
             host.until(|| host.has_lease()).await;
             last_end = None;
         }
-        let delivery = match slot.next() {
-            Some(Next::Message(delivery)) => delivery,
-            Some(Next::Stop) => break,
-            None => {
-                durations = Durations::default();
-                let now = last_end.take().unwrap_or_else(Instant::now);
-                if idle_timeout != Duration::MAX {
-                    host.residents.on_idle(slot, *fence, now);
+        // Triggers and messages take turns.
+        let may_fire =
+            !has_fired && has_passed(slot.triggers.next()) && slot.order() == Some(Order::Serve);
+        let fired = may_fire.then(|| slot.triggers.fire()).flatten();
+        has_fired = fired.is_some();
+        let began = last_end.take().unwrap_or_else(Instant::now);
+        let work = match fired {
+            Some(source) => Work::Trigger(source),
+            None => match slot.next() {
+                Some(Next::Stop) => break,
+                Some(Next::Message(delivery)) => {
+                    idle_since = None;
+                    let Some(work) = accept(&instance, delivery, began, &durations) else {
+                        continue;
+                    };
+                    work
                 }
-                idle.as_mut().reset(after(idle_timeout));
-                tokio::select! {
-                    biased;
-                    () = slot.woken() => {}
-                    () = &mut idle => { slot.give_order(Order::Finish); }
+                None => {
+                    durations = Durations::default();
+                    let since = *idle_since.get_or_insert(began);
+                    rest(&instance, since, idle_timeout, timer.as_mut()).await;
+                    continue;
                 }
-                continue;
-            }
+            },
         };
-        if is_too_late(region, &delivery, &durations) {
-            send_back(region, &slot.path, [delivery], Some(Return::Expired));
-            continue;
-        }
-        let began = last_end.unwrap_or_else(Instant::now);
-        let outcome = handle(&mut entity, &instance, delivery, began, hook_timeout).await;
+        let outcome = handle(&mut entity, &instance, work, hook_timeout).await;
         let took = *last_end.insert(Instant::now()) - began;
+        slot.counters.handler_micros.add(micros(took));
         durations.push(took);
         // That was no accident, because the next handler may wait for the same entity.
         if Caller::end_step() {
@@ -104,6 +119,7 @@ pub(super) async fn serve<E: Entity>(
                 return End::Interrupted(Interruption::HandlerTimedOut);
             }
             Err(Unfinished::Panicked(panic)) => {
+                slot.counters.panics.add(1);
                 let panic = text_of(&*panic);
                 if region.node.may_log(std::time::Instant::now()) {
                     let panic = escape_truncated(&panic, MAX_ERROR_BYTES);
@@ -135,6 +151,31 @@ pub(super) async fn serve<E: Entity>(
     if has_quit { End::Quit } else { End::Stopped }
 }
 
+/// Waits until an instance with an empty mailbox may have work. Lets it stop if it has been idle `since` long enough.
+async fn rest<E>(
+    instance: &Instance<E>,
+    since: Instant,
+    idle_timeout: Duration,
+    mut timer: Pin<&mut Sleep>,
+) {
+    let Instance { region, slot, fence, .. } = instance;
+    let idle_end = since.checked_add(idle_timeout).filter(|_| !slot.is_kept_alive());
+    if has_passed(idle_end) {
+        slot.give_order(Order::Finish);
+        return;
+    }
+    if idle_end.is_some() {
+        region.host.residents.on_idle(slot, *fence, since);
+    }
+    let next = idle_end.into_iter().chain(slot.triggers.next()).min();
+    timer.as_mut().reset(next.unwrap_or_else(|| after(Duration::MAX)));
+    tokio::select! {
+        biased;
+        () = slot.woken() => {}
+        () = timer => {}
+    }
+}
+
 /// Whether `delivery` is an ask whose reply would come after its deadline.
 fn is_too_late(region: &Region, delivery: &Delivery, durations: &Durations) -> bool {
     let Some(time_left) = delivery.time_left() else { return false };
@@ -143,14 +184,19 @@ fn is_too_late(region: &Region, delivery: &Delivery, durations: &Durations) -> b
     time_left.is_zero() || Some(time_left) < needed
 }
 
-async fn handle<E: Entity>(
-    entity: &mut E,
+/// Decodes the message, or returns it to its sender.
+fn accept<E: Entity>(
     instance: &Instance<E>,
     delivery: Delivery,
     now: Instant,
-    hook_timeout: Duration,
-) -> Result<(), Unfinished> {
+    durations: &Durations,
+) -> Option<Work<E::Msg>> {
     let Instance { region, slot, .. } = instance;
+    if is_too_late(region, &delivery, durations) {
+        slot.counters.expired_asks.add(1);
+        send_back(region, &slot.path, [delivery], Some(Return::Expired));
+        return None;
+    }
     let expected = type_name::<E::Msg>();
     let got = &*delivery.manifest;
     let decoded = match compare_types(expected, got) {
@@ -161,17 +207,34 @@ async fn handle<E: Entity>(
         }
         None => Err(format!("the entity expects `{expected}`, but received `{got}`")),
     };
-    let message = match decoded {
-        Ok(message) => message,
+    match decoded {
+        Ok(message) => Some(Work::Message(message, delivery.deferral)),
         Err(error) => {
             let error = escape_truncated(&error, MAX_ERROR_BYTES);
             send_back(region, &slot.path, [delivery], Some(Return::Undecodable(&error)));
-            return Ok(());
+            None
+        }
+    }
+}
+
+async fn handle<E: Entity>(
+    entity: &mut E,
+    instance: &Instance<E>,
+    work: Work<E::Msg>,
+    hook_timeout: Duration,
+) -> Result<(), Unfinished> {
+    let Instance { region, slot, .. } = instance;
+    let (message, deferral) = match work {
+        Work::Message(message, deferral) => (message, Some(deferral)),
+        Work::Trigger(source) => {
+            let message = catch_unwind(AssertUnwindSafe(|| source.into_message()));
+            (message.map_err(Unfinished::Panicked)?, None)
         }
     };
-    drop(delivery.message);
+    let settle =
+        |deferral: Option<Deferral>, fate| deferral.into_iter().for_each(|it| it.settle(fate));
     // The instance may be aborted at an await of its handler.
-    let deferral = DropGuard::new(delivery.deferral, |deferral| deferral.settle(Fate::Interrupted));
+    let deferral = DropGuard::new(deferral, |deferral| settle(deferral, Fate::Interrupted));
     let handler = AssertUnwindSafe(async { entity.handle(instance, message).await });
     let mut handler = pin!(handler.catch_unwind());
     // tokio's `select!` may yield before it polls a branch, and the lease could end meanwhile.
@@ -183,7 +246,7 @@ async fn handle<E: Entity>(
     };
     region.node.note_progress();
     handled.ok_or(Unfinished::Cancelled)?.map_err(Unfinished::Panicked)?;
-    DropGuard::dismiss(deferral).settle(Fate::Handled);
+    settle(DropGuard::dismiss(deferral), Fate::Handled);
     Ok(())
 }
 

@@ -2,12 +2,15 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::counters::Counters;
 use super::delivery::Delivery;
 use super::naming;
+use super::triggers::Triggers;
 use crate::cluster::entities::placement::Key;
 use crate::messaging::mailbox::Backlog;
 use crate::util::sync::Mutex;
@@ -17,6 +20,11 @@ pub(super) struct Slot {
     pub(super) key: Key,
     /// The bytes that the entity takes of the node's memory, without its messages.
     pub(super) footprint: usize,
+    /// Of its kind.
+    pub(super) counters: Arc<Counters>,
+    pub(super) triggers: Triggers,
+    /// Whether the latest instance has exempted itself from idleness. Changed only under the lock of the `state`.
+    is_kept_alive: AtomicBool,
     state: Mutex<SlotState>,
     /// Has a permit for the entity's task after a message or an order has come.
     wake: Notify,
@@ -34,6 +42,8 @@ struct SlotState {
     instance: Option<(u64, Order)>,
     /// Whether its `start` has returned.
     has_started: bool,
+    /// Whether an instance is to start without a message, because the key is listed or was kept alive.
+    is_wanted: bool,
     /// Whether this member is leaving.
     is_closed: bool,
     /// Whether another entity's `start` has asked this one since its last attempt to start began.
@@ -69,11 +79,14 @@ pub(super) enum Next {
 }
 
 impl Slot {
-    pub(super) fn new(path: Arc<str>, key: Key, footprint: usize) -> Self {
+    pub(super) fn new(path: Arc<str>, key: Key, footprint: usize, counters: Arc<Counters>) -> Self {
         Self {
             path,
             key,
             footprint,
+            counters,
+            triggers: Triggers::default(),
+            is_kept_alive: AtomicBool::new(false),
             state: Mutex::default(),
             wake: Notify::new(),
             ordered: Notify::new(),
@@ -87,6 +100,7 @@ impl Slot {
 
     pub(super) fn push(&self, delivery: Delivery) {
         let mut state = self.state.lock();
+        self.counters.waiting.add(1);
         state.bytes += delivery.bytes;
         state.is_awaited_by_start |= delivery.is_from_start();
         state.mailbox.push_back(delivery);
@@ -96,6 +110,7 @@ impl Slot {
 
     pub(super) fn take_all(&self) -> VecDeque<Delivery> {
         let mut state = self.state.lock();
+        self.counters.waiting.subtract(state.mailbox.len() as u64);
         state.bytes = 0;
         self.taken.notify_waiters();
         self.wake.notify_one();
@@ -115,6 +130,7 @@ impl Slot {
             }
             return (order == Order::Finish).then_some(Next::Stop);
         };
+        self.counters.waiting.subtract(1);
         state.bytes -= delivery.bytes;
         state.idle_since = None;
         drop(state);
@@ -173,10 +189,47 @@ impl Slot {
         let order = if state.is_closed { Order::Finish } else { Order::Serve };
         state.instance = Some((fence, order));
         state.is_awaited_by_start = false;
+        self.is_kept_alive.store(false, Ordering::Relaxed);
+        drop(state);
+        self.triggers.open(fence);
     }
 
     pub(super) fn note_started(&self) {
-        self.state.lock().has_started = true;
+        let mut state = self.state.lock();
+        state.has_started = true;
+        state.is_wanted = false;
+    }
+
+    /// Lets an instance start without a message, unless one is serving.
+    pub(super) fn want(&self) {
+        let mut state = self.state.lock();
+        state.is_wanted |= !state.has_started || !matches!(state.instance, Some((_, Order::Serve)));
+    }
+
+    pub(super) fn is_wanted(&self) -> bool {
+        self.state.lock().is_wanted
+    }
+
+    /// Returns whether it was wanted.
+    pub(super) fn unwant(&self) -> bool {
+        std::mem::take(&mut self.state.lock().is_wanted)
+    }
+
+    pub(super) fn keep_alive(&self, fence: u64, is_kept: bool) {
+        let state = self.state.lock();
+        if state.instance.is_some_and(|(running, _)| running == fence) {
+            self.is_kept_alive.store(is_kept, Ordering::Relaxed);
+            self.wake();
+        }
+    }
+
+    pub(super) fn is_kept_alive(&self) -> bool {
+        self.is_kept_alive.load(Ordering::Relaxed)
+    }
+
+    /// Lets the entity's task look again.
+    pub(super) fn wake(&self) {
+        self.wake.notify_one();
     }
 
     /// Whether an abort would cost an instance its `post_stop`.
@@ -208,7 +261,7 @@ impl Slot {
     pub(super) fn relist(&self) -> Option<Instant> {
         let mut state = self.state.lock();
         let is_idle = state.mailbox.is_empty() && matches!(state.instance, Some((_, Order::Serve)));
-        state.listed = state.idle_since.filter(|_| is_idle);
+        state.listed = state.idle_since.filter(|_| is_idle && !self.is_kept_alive());
         state.listed
     }
 

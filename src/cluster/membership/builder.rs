@@ -20,8 +20,10 @@ use super::memory_file::MemoryFile;
 use super::progress::ProgressCheck;
 use super::protocol::{KeepMajorityOrOldest, Lease, Membership, ProcessId, Record, Voters};
 use super::state_folder::StateFolder;
+use super::subscribers::Subscribers;
 use super::task::Driver;
 use super::tenure::Tenure;
+use super::test_network::TestNetwork;
 use super::{Cluster, publishing};
 use crate::cluster::actors::RemoteActors;
 use crate::cluster::entities::Region;
@@ -133,13 +135,15 @@ impl ClusterBuilder {
     /// `host:port` or a full address, and its DNS name may have many records. Give all nodes the same seeds, themselves included.
     ///
     /// If no cluster shows itself for 5 s, the seeds found one. That takes a majority of them, unless all others are known not to
-    /// run. Until then the node waits. [`Cluster::found`] founds one by hand.
+    /// run. Until then the node waits. [`Cluster::found`] founds one by hand. On an in-process network without a member, the seeds do not
+    /// wait those 5 s.
     ///
     /// A member that is removed while it is cut off leaves a small file for the next process at its address. That one joins any cluster
     /// that it finds, but counts towards founding only once the former cluster is known to have ended. The file is in `$STATE_DIRECTORY`
     /// if that is set. Otherwise it is in the user's state folder, usually `~/.local/state/cluster-quic`, or else in the temporary folder.
     ///
-    /// This sets the node's default tell handler, and serves the calls `cluster-quic/join`, `members`, `down` and `found`.
+    /// This sets the node's default tell handler, and serves the calls `cluster-quic/join`, `members`, `entities`, `down` and `found`, and the
+    /// feed `cluster-quic/directory`.
     ///
     /// # Seeds that do not respond
     ///
@@ -160,22 +164,24 @@ impl ClusterBuilder {
     ) -> Result<Cluster, StartError> {
         let Self { node, actors, roles, strategy, lease, bus, sink, check } = self;
         let lease = Lease::try_from(lease).map_err(|_| StartError::Lease { lease })?;
-        let seeds = find(&node, seeds)?;
+        let seeds = find_seeds(&node, seeds)?;
         let region = Region::of(&actors.core);
         let sink = match sink {
             Some(sink) => actors.or_else(sink),
             None => TellSink::from(&actors),
         };
         node.on_tell_sink(region.sink(sink))?;
-        let exchange = Exchange::start(&node, check).inspect_err(|_| {
+        let id = process_id(&node);
+        let handlers = Exchange::start(&node, check)
+            .and_then(|exchange| Ok((exchange, Subscribers::serve(&node, id)?)));
+        let (exchange, subscribers) = handlers.inspect_err(|_| {
             node.remove_handler(HandlerId::Tells);
         })?;
         actors.on_joining();
 
         let address = node.address().clone();
         let incarnation = node.incarnation();
-        let own =
-            Record { id: process_id(&node), address, incarnation, roles: roles.clone(), lease };
+        let own = Record { id, address, incarnation, roles: roles.clone(), lease };
         let (commands, commanded) = mpsc::unbounded_channel();
         let (updates, updated) = mpsc::unbounded_channel();
         let (listings, listing) = watch::channel(Listing::default());
@@ -206,7 +212,8 @@ impl ClusterBuilder {
             updates,
             tenure: Arc::clone(&tenure),
             progress: ProgressCheck::default(),
-            hosting: Hosting::new(Arc::clone(&region)),
+            hosting: Hosting::new(Arc::clone(&region), subscribers),
+            test_network: TestNetwork::of(node.node()),
         };
         let publishing = publishing::publish(updated, listings.clone(), bus.clone());
         let publishing = node.node().application.spawn(publishing);
@@ -238,7 +245,7 @@ fn process_id(node: &ClusterTransport) -> ProcessId {
     ProcessId(hash(name.as_bytes()) ^ salt)
 }
 
-fn find(
+pub(crate) fn find_seeds(
     node: &ClusterTransport,
     seeds: impl IntoIterator<Item = impl ToString>,
 ) -> Result<Seeds, StartError> {

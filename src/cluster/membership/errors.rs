@@ -23,7 +23,7 @@ pub enum NotJoined {
     Removed(#[from] Removal),
 }
 
-/// Why [`ClusterBuilder::join`](super::ClusterBuilder::join) did not start.
+/// Why [`ClusterBuilder::join`](super::ClusterBuilder::join) or a [`ClusterClient`](crate::atomr::ClusterClient) did not start.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {

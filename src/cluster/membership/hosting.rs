@@ -1,5 +1,5 @@
 //! [`Hosting`]: connects the membership with the node's entities. It passes placements and the lease to them, and their offers and
-//! handovers to the other members.
+//! handovers to the other members. Clients get the placements too.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::Removal;
 use super::protocol::{Membership, ProcessId, Stage, Time};
+use super::subscribers::Subscribers;
 use super::tenure::Tenure;
 use crate::cluster::entities::{Handover, Region};
 use crate::telemetry::event::Interruption;
@@ -25,6 +26,7 @@ const AGREEMENT_HEARTBEATS: u32 = 3;
 
 pub(super) struct Hosting {
     region: Arc<Region>,
+    clients: Arc<Subscribers>,
     /// The number of the view that the entities have.
     view: Option<u64>,
     /// When they got it.
@@ -44,9 +46,10 @@ pub(super) enum Step {
 }
 
 impl Hosting {
-    pub(super) fn new(region: Arc<Region>) -> Self {
+    pub(super) fn new(region: Arc<Region>, clients: Arc<Subscribers>) -> Self {
         Self {
             region,
+            clients,
             view: None,
             view_since: Instant::now(),
             sent: BTreeMap::new(),
@@ -87,8 +90,11 @@ impl Hosting {
         if membership.stage == Stage::Member && self.region.is_in_use() {
             let lease = membership.own.lease;
             let agreement = AGREEMENT_HEARTBEATS * lease.heartbeat_interval();
-            self.handing_over =
-                Some(Box::pin(self.region.clone().hand_over(agreement, lease.length())));
+            self.handing_over = Some(Box::pin(self.region.clone().hand_over(
+                agreement,
+                lease.length(),
+                self.clients.clone().flushed(),
+            )));
             membership.is_handing_over = true;
             membership.leave(now);
         }
@@ -139,6 +145,10 @@ impl Hosting {
         {
             self.view = view;
             self.view_since = Instant::now();
+            self.clients.on_placement(
+                &placement,
+                membership.members().iter().map(|it| it.record.incarnation),
+            );
             self.region.on_placement(placement);
         }
         let until = membership.hosts_until();
@@ -162,6 +172,7 @@ impl Hosting {
         if !std::mem::replace(&mut self.has_ended, true) {
             let has_left = matches!(removal, Removal::Left | Removal::ShutDown);
             let cause = if has_left { Interruption::ShutDown } else { Interruption::LeaseLost };
+            self.clients.end();
             self.region.explain_end(&removal);
             self.region.on_membership_ended(has_left, cause);
         }
@@ -172,6 +183,7 @@ impl Hosting {
 impl Drop for Hosting {
     fn drop(&mut self) {
         if !self.has_ended {
+            self.clients.end();
             self.region.on_membership_ended(false, Interruption::ShutDown);
         }
     }

@@ -7,7 +7,8 @@ use tokio::sync::{mpsc, oneshot};
 use super::admission::Admission;
 use super::listing::Listing;
 use super::protocol::{Membership, Stage, Time};
-use super::report::{MemberReport, Report, word};
+use super::report::{EntityName, EntityReport, MemberReport, Report, word};
+use crate::cluster::entities::Region;
 use crate::error::HandlerExists;
 use crate::peer::Peer;
 use crate::transport::ClusterTransport;
@@ -15,6 +16,8 @@ use crate::typed::Method;
 use crate::wire::address::Address;
 
 pub(super) const MEMBERS: Method<(), Report, Denial> = Method::new("cluster-quic/members");
+pub(super) const ENTITIES: Method<Option<EntityName>, Report, Denial> =
+    Method::new("cluster-quic/entities");
 pub(super) const DOWN: Method<Address, Report, Denial> = Method::new("cluster-quic/down");
 pub(super) const FOUND: Method<(), Report, Denial> = Method::new("cluster-quic/found");
 
@@ -25,6 +28,8 @@ pub enum Request {
     Status,
     /// Also asks for its members.
     Members,
+    /// Also asks for its entities of each kind, and for the owner of this one.
+    Entities(Option<EntityName>),
     /// As [`Cluster::down`](super::Cluster::down).
     Down(Address),
     /// As [`Cluster::found`](super::Cluster::found).
@@ -70,6 +75,8 @@ pub(super) fn serve(
     };
     let on_members = handle.clone();
     MEMBERS.serve_own(node, move |from, ()| on_members(from, Request::Members))?;
+    let on_entities = handle.clone();
+    ENTITIES.serve_own(node, move |from, entity| on_entities(from, Request::Entities(entity)))?;
     let on_down = handle.clone();
     DOWN.serve_own(node, move |from, member| on_down(from, Request::Down(member)))?;
     FOUND.serve_own(node, move |from, ()| handle(from, Request::Found))
@@ -87,7 +94,7 @@ pub(super) fn respond(
         _ => "leaving",
     };
     let is_done = match request {
-        Request::Status | Request::Members => status == "up",
+        Request::Status | Request::Members | Request::Entities(_) => status == "up",
         Request::Down(address) => match listing.members.get(address) {
             Some(listed) if status == "up" => {
                 membership.down(now, listed.record.id);
@@ -106,6 +113,7 @@ pub(super) fn respond(
         waits_for: listing.obstacle.as_ref().map(ToString::to_string),
         view: None,
         members: Vec::new(),
+        entities: None,
     };
     if *request != Request::Status {
         let mut members = Vec::from_iter(listing.members.values());
@@ -119,4 +127,13 @@ pub(super) fn respond(
         }));
     }
     report
+}
+
+pub(super) fn count_entities(region: &Region, entity: Option<&EntityName>) -> EntityReport {
+    let kinds = region.stats().kinds.into_iter();
+    EntityReport {
+        live: kinds.map(|kind| (kind.name.to_string(), kind.live)).collect(),
+        // No entity has an invalid name or key.
+        owner: entity.and_then(|entity| region.owner_of(&entity.kind, &entity.key).ok()?),
+    }
 }

@@ -7,7 +7,7 @@ use tokio::sync::SetOnce;
 use tokio::time::timeout;
 
 use super::content::Content;
-use super::operator::{DOWN, Denial, FOUND, MEMBERS, Request};
+use super::operator::{DOWN, Denial, ENTITIES, FOUND, MEMBERS, Request};
 use super::report::Report;
 use crate::error::CallError;
 use crate::messaging::gossip::membership::MembershipReceiver;
@@ -59,6 +59,7 @@ pub async fn operate(
             return timeout(limit, status(client, to)).await.ok().flatten().ok_or(NoReport::Silent);
         }
         Request::Members => MEMBERS.call(client, to, &()),
+        Request::Entities(entity) => ENTITIES.call(client, to, entity),
         Request::Down(member) => DOWN.call(client, to, member),
         Request::Found => FOUND.call(client, to, &()),
     };

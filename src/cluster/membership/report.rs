@@ -1,5 +1,7 @@
 //! [`Report`]: what a node tells an operator.
 
+use std::collections::BTreeMap;
+
 use atomr_cluster::MemberStatus;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +20,27 @@ pub struct Report {
     pub view: Option<u64>,
     /// The oldest first.
     pub members: Vec<MemberReport>,
+    /// Set if the operator has asked for them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub entities: Option<EntityReport>,
+}
+
+/// Names an entity.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EntityName {
+    /// The name of its kind.
+    pub kind: String,
+    /// Empty for a singleton.
+    pub key: String,
+}
+
+/// The entities on the responding node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EntityReport {
+    /// How many run, by the name of each kind that it hosts.
+    pub live: BTreeMap<String, u64>,
+    /// Of the entity that the operator has named.
+    pub owner: Option<Address>,
 }
 
 /// A member, as the responding node sees it.

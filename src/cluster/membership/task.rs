@@ -21,6 +21,7 @@ use super::protocol::{Census, Membership, Message, ProcessId, Record, Stage};
 use super::publishing::{Update, log};
 use super::report::word;
 use super::tenure::Tenure;
+use super::test_network::TestNetwork;
 use crate::cluster::actors::RemoteActors;
 use crate::cluster::entities::Region;
 use crate::cluster::entities::term::Term;
@@ -53,6 +54,7 @@ pub(super) struct Driver {
     pub(super) tenure: Arc<Tenure>,
     pub(super) progress: ProgressCheck,
     pub(super) hosting: Hosting,
+    pub(super) test_network: TestNetwork,
     pub(super) memory_file: MemoryFile,
     pub(super) abstention_file: AbstentionFile,
     /// The messages that wait for that file, each with its receivers.
@@ -91,9 +93,18 @@ impl Driver {
                     abstention_file,
                     held_votes,
                     region,
+                    test_network,
                     ..
                 } = &mut self;
                 let now = || tenure.clock.now();
+                let quick_tick = test_network.quick_tick(membership);
+                let tick = async {
+                    tokio::select! {
+                    biased;
+                    _ = ticks.tick() => {}
+                    () = quick_tick => {}
+                    }
+                };
                 // The tick comes before the gossip, so that a process that resumes checks its lease first.
                 tokio::select! {
                     biased;
@@ -102,11 +113,12 @@ impl Driver {
                         ending = Some(Removal::ShutDown);
                         hosting.hand_over(now(), membership);
                     }
-                    _ = ticks.tick() => {
-                        let census = match membership.stage {
+                    () = tick => {
+                        let mut census = match membership.stage {
                             Stage::Outside => census.take(now(), &seeds, transport, &membership.former_voters()),
                             _ => Census::default(),
                         };
+                        census.has_no_member = test_network.has_no_member();
                         membership.wall_clock = Term::at(unix_time(transport.node()));
                         exchange.on_tick();
                         // Like lost ones, they are repeated.
@@ -157,6 +169,7 @@ impl Driver {
                     self.membership.end(self.tenure.clock.now(), removal);
                 }
                 self.hosting.follow(&mut self.membership, &self.tenure);
+                self.test_network.follow(&self.membership);
                 // Before the news, on which the process may exit.
                 self.memory_file.follow(&mut self.membership);
                 if std::mem::take(&mut self.membership.has_news) {
@@ -211,8 +224,11 @@ impl Driver {
                 Content::Status(report).send(&from);
             }
             Input::Order(Order { from, request, report: sender }) => {
-                let report = operator::respond(now, &request, membership, listing);
-                if report.is_done && request != Request::Members {
+                let mut report = operator::respond(now, &request, membership, listing);
+                if let Request::Entities(entity) = &request {
+                    report.entities = Some(operator::count_entities(&self.region, entity.as_ref()));
+                }
+                if report.is_done && matches!(request, Request::Down(_) | Request::Found) {
                     tracing::info!(peer = %from, ?request, "following an operator's request");
                 }
                 let _ = sender.send(report);
@@ -263,7 +279,7 @@ impl Driver {
         // After the quarantine, which an ask then names as its cause.
         for (address, listed) in &before.members {
             if self.listing.members.get(address).is_none_or(|it| it.record.id != listed.record.id) {
-                self.actors.on_removed(address, listed.record.incarnation);
+                self.actors.core.on_removed(address, listed.record.incarnation);
             }
         }
     }

@@ -6,7 +6,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use cluster_quic::atomr::{
-    Entities, Entity, EntityKind, EntityRef, Instance, ReplyTo, StartFailure,
+    ClusterClient, Entities, Entity, EntityKind, EntityRef, Instance, ReplyTo, StartFailure,
 };
 use cluster_quic::fuzz_support::decode_typed;
 use cluster_quic::observability::DeadLetter;
@@ -20,6 +20,12 @@ use super::secs;
 use super::world::World;
 
 const ASK_TIMEOUT: Duration = secs(30);
+
+/// The numbers of the senders that are no members begin here.
+pub(super) const CLIENTS: usize = 1000;
+
+/// The keys that have to run without a message.
+const LISTED: [&str; 2] = ["listed 0", "listed 1"];
 
 /// The key that clients [keep asking](keep_asking).
 const HOT: &str = "hot";
@@ -172,6 +178,7 @@ impl Account {
         process: usize,
     ) -> Result<Self, StartFailure> {
         let (path, fence) = (instance.self_ref().path().to_owned(), instance.fence());
+        instance.keep_alive(LISTED.contains(&instance.key()));
         let account = ledger(|ledger| {
             let live = ledger.lives.iter().filter(|life| life.path == path);
             if let Some(other) =
@@ -262,14 +269,32 @@ pub(super) fn declare(world: &World, process: usize, kind: impl Into<EntityKind>
 
 /// Lets a process host accounts and a singleton, and send to them at random, with pauses of up to `pause`.
 pub(super) fn start(world: &mut World, process: usize, pause: Duration) -> Entities<Job> {
-    let mut random = Random::new(!(process as u64));
-    let accounts = declare(world, process, EntityKind::new("account").idle_timeout(secs(3)));
+    let kind = EntityKind::new("account").idle_timeout(secs(3));
+    let accounts =
+        declare(world, process, kind.start_keys(async || Ok(LISTED.map(String::from).into())));
     let singleton =
         world[process].cluster().singleton("bank", move |it| Account::start(it, process));
+    world.processes[process].tasks.spawn(send(process, &accounts, singleton.unwrap(), pause));
+    accounts
+}
+
+/// Lets the client with this `number` send as a process does.
+pub(super) fn start_client(client: &ClusterClient, number: usize) {
+    let accounts = client.entities("account").unwrap();
+    tokio::spawn(send(CLIENTS + number, &accounts, client.singleton("bank").unwrap(), secs(1)));
+}
+
+fn send(
+    process: usize,
+    accounts: &Entities<Job>,
+    singleton: EntityRef<Job>,
+    pause: Duration,
+) -> impl Future<Output = ()> + use<> {
+    let mut random = Random::new(!(process as u64));
     let mut all = Vec::from_iter((0..12).map(|key| accounts.get(key.to_string()).unwrap()));
-    all.push(singleton.unwrap());
+    all.push(singleton);
     ledger(|ledger| ledger.references.insert(process, all.clone()));
-    world.processes[process].tasks.spawn(async move {
+    async move {
         while !ledger(|ledger| ledger.is_over) {
             let to = &all[random.below(all.len())];
             for _ in 0..random.pick(&[1, 1, 1, 4]) {
@@ -282,8 +307,7 @@ pub(super) fn start(world: &mut World, process: usize, pause: Duration) -> Entit
             }
             sleep(random.millis(1, pause.as_millis() as u64)).await;
         }
-    });
-    accounts
+    }
 }
 
 /// Keeps one account 60 % busy, with clients that give up after a second and try once more.
@@ -320,8 +344,9 @@ pub(super) fn check(world: &World) {
         for fate in &ledger.messages {
             assert!(fate.taken.len() <= usize::from(!fate.is_unhandled), "{fate:?}");
             // What a process that has ended has sent is lost with it.
-            let is_settled =
-                fate.handled.is_some() || fate.is_reported || world[fate.sender].ended.is_some();
+            let is_settled = fate.handled.is_some()
+                || fate.is_reported
+                || (fate.sender < CLIENTS && world[fate.sender].ended.is_some());
             assert!(is_settled, "{:?} ago: {fate:?}\n{}", fate.sent.elapsed(), world.describe());
         }
         assert!(
@@ -336,7 +361,19 @@ pub(super) fn check(world: &World) {
 
 /// Each key replies, and the store accepts its writes. Call this when all running processes are members, and no fault is left.
 pub(super) async fn check_all_are_served(world: &World) {
-    for process in world.running() {
+    for key in LISTED {
+        let runs = |life: &Life| {
+            life.instance.as_ref().is_some_and(|it| it.key() == key && it.has_lease())
+        };
+        assert!(
+            ledger(|ledger| ledger.lives.iter().any(runs)),
+            "{key} does not run\n{}",
+            world.describe()
+        );
+    }
+    let clients =
+        ledger(|ledger| Vec::from_iter(ledger.references.range(CLIENTS..).map(|(it, _)| *it)));
+    for process in world.running().into_iter().chain(clients) {
         let all = ledger(|ledger| ledger.references[&process].clone());
         let replies =
             join_all(all.iter().map(|to| Job::new(process, Duration::ZERO).ask(to))).await;

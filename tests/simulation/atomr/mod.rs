@@ -8,6 +8,7 @@
 //! * `cluster`, `founding`, `supervised`, `admission`, `formats` and `daemons` have single scenarios of membership, and
 //!   `actors`, `asks`, `fates`, `lifecycle`, `mailboxes` and `watches` those of actors.
 //! * `entities` and `moves` have those of entities, whose `accounts` keep a ledger. `overload`, `hooks` and `causes` put `puppets` under stress.
+//!   `timers` has the work that they do without a message, and `clients` the senders that are no members.
 //! * `schedules` draws random scenarios, in which actors run a `workload` beside the accounts.
 
 mod accounts;
@@ -15,6 +16,7 @@ mod actors;
 mod admission;
 mod asks;
 mod causes;
+mod clients;
 mod cluster;
 mod daemons;
 mod entities;
@@ -32,6 +34,7 @@ mod partitions;
 mod puppets;
 mod schedules;
 mod supervised;
+mod timers;
 mod watches;
 mod workload;
 mod world;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_quic::atomr::{
-    Entities, Entity, EntityKind, EntityRef, Instance, ReplyTo, StartFailure,
+    ActorHandle, Entities, Entity, EntityKind, EntityRef, Instance, ReplyTo, StartFailure,
 };
 use cluster_quic::observability::{Events, Interruption};
 use cluster_quic::simulation::Link;
@@ -41,6 +41,9 @@ pub(super) enum Op {
     },
     /// The reply is how many messages this instance has had before.
     Count(ReplyTo<u32>),
+    KeepAlive(bool),
+    /// It gets a further message when the actor has stopped.
+    Watch(ActorHandle<()>),
 }
 
 type Hook<T> = Arc<dyn Fn(Instance<Puppet>) -> BoxFuture<'static, T> + Send + Sync>;
@@ -150,6 +153,8 @@ impl Entity for Puppet {
                 sleep(secs(1)).await;
             }
             Op::Count(reply) => reply.send(self.count - 1),
+            Op::KeepAlive(is_kept) => instance.keep_alive(is_kept),
+            Op::Watch(actor) => _ = instance.watch(&actor, Op::Sleep(Duration::ZERO)).unwrap(),
         }
     }
 

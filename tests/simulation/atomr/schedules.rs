@@ -1,6 +1,6 @@
 //! Random schedules of joins, leaves, crashes, crash loops, rollouts, wrong clocks, pauses, suspends, partitions and partial DNS
 //! answers, beside a backlog of tells a [workload](super::workload) of actors, and [entities](super::accounts). Those have stalls under
-//! load, hooks that hang, and a slow store.
+//! load, hooks that hang, and a slow store. Two clients send to them too, one of which is cut off at times.
 //!
 //! [`World`] checks removals, events and that no two processes are the oldest.
 //! A supervisor restarts each process that is removed. Half of the schedules spare a
@@ -10,15 +10,15 @@ use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use cluster_quic::RemoteTell;
 use cluster_quic::atomr::Removal;
-use cluster_quic::simulation::Link;
+use cluster_quic::simulation::{Link, Simulation};
+use cluster_quic::{ClusterTransport, RemoteTell};
 use kit::{Random, seeds};
 use tokio::time::Instant;
 
 use super::accounts::ledger;
 use super::world::{CLUSTER, Recipe, World, address};
-use super::{accounts, secs, workload};
+use super::{accounts, clients, secs, workload};
 
 const SEED_HOSTS: [usize; 3] = [0, 1, 2];
 const STEP: Duration = Duration::from_millis(100);
@@ -44,6 +44,8 @@ enum Action {
     HangStart,
     HangPostStop,
     StallHotAccount,
+    /// Breaks or heals the links between the second client and these hosts.
+    CutClient(Vec<usize>, bool),
 }
 
 #[derive(Debug)]
@@ -91,7 +93,7 @@ impl Schedule {
     }
 
     fn add_stress(&mut self, random: &mut Random, at: Duration) {
-        let action = match random.below(4) {
+        let action = match random.below(5) {
             0 => {
                 self.actions
                     .push((at + random.millis(1_000, 20_000), Action::SetLoadTime(Duration::ZERO)));
@@ -99,7 +101,15 @@ impl Schedule {
             }
             1 => Action::HangStart,
             2 => Action::HangPostStop,
-            _ => Action::StallHotAccount,
+            3 => Action::StallHotAccount,
+            _ => {
+                let hosts = Vec::from_iter((0..self.hosts).filter(|_| random.chance(0.7)));
+                self.actions.push((
+                    at + random.millis(1_000, 45_000),
+                    Action::CutClient(hosts.clone(), false),
+                ));
+                Action::CutClient(hosts, true)
+            }
         };
         self.actions.push((at, action));
     }
@@ -178,6 +188,7 @@ impl Schedule {
 struct Run {
     world: World,
     recipe: Recipe,
+    clients: Vec<ClusterTransport>,
     backlog: (usize, usize),
     /// When the supervisor starts a process on a host.
     restarts: Vec<(Instant, usize)>,
@@ -251,6 +262,11 @@ impl Run {
             Action::HangStart => ledger(|ledger| ledger.start_hangs = true),
             Action::HangPostStop => ledger(|ledger| ledger.post_stop_hangs = true),
             Action::StallHotAccount => ledger(|ledger| ledger.stalls = true),
+            Action::CutClient(ref hosts, is_cut) => {
+                let client = self.clients[1].address();
+                let set = if is_cut { Simulation::partition } else { Simulation::heal };
+                hosts.iter().for_each(|host| set(&simulation, client, &address(*host)));
+            }
             Action::Start(host) => {
                 self.without_memory.insert(host);
                 self.start(host).await;
@@ -385,6 +401,7 @@ async fn run(seed: u64, recipe: Recipe) {
     let mut run = Run {
         world,
         recipe,
+        clients: Vec::new(),
         backlog: schedule.backlog,
         restarts: Vec::new(),
         faulty: BTreeSet::new(),
@@ -401,6 +418,11 @@ async fn run(seed: u64, recipe: Recipe) {
     };
     for host in 0..schedule.first {
         run.start(host).await;
+    }
+    for number in 0..2 {
+        let (node, client) = clients::client(&run.world, number);
+        accounts::start_client(&client, number);
+        run.clients.push(node);
     }
     run.world.settle(founding + secs(20)).await;
     run.had_oldest = Instant::now();

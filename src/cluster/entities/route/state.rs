@@ -12,7 +12,7 @@ use crate::error::CallError;
 use crate::messaging::mailbox::Trace;
 use crate::peer::Peer;
 use crate::wire::address::Incarnation;
-use crate::wire::mailbox::AskHeader;
+use crate::wire::mailbox::{AskHeader, OwnerHeader};
 
 #[derive(Default)]
 pub(in crate::cluster::entities) struct RouteState {
@@ -20,8 +20,8 @@ pub(in crate::cluster::entities) struct RouteState {
     pub(super) link: Option<Arc<Link>>,
     /// Whether that link takes no further messages.
     pub(super) is_closing: bool,
-    /// An owner has returned a message of the epoch before this one.
-    pub(super) min_epoch: u64,
+    /// That of the last link whose owner has returned a message. The route waits for another.
+    pub(super) refused: Option<OwnerHeader>,
     /// What the closing link has returned, in the order of its arrival there. It is older than all that is `held`.
     pub(super) returned: BTreeMap<(u64, usize), Held>,
     pub(super) held: VecDeque<Held>,

@@ -42,6 +42,8 @@ pub(crate) struct Census {
     pub(crate) refused_by: Option<Address>,
     /// The [former voters](Membership::former_voters) at which certainly no node runs.
     pub(crate) vacant_voters: BTreeSet<Address>,
+    /// Whether it is certain that no cluster exists, so that none has to show itself.
+    pub(crate) has_no_member: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -299,7 +301,7 @@ impl Membership {
         {
             return Err(Obstacle::Foreign(node.clone()));
         }
-        if now < search.quiet_since + DISCOVERY_TIME {
+        if now < search.quiet_since + DISCOVERY_TIME && !census.has_no_member {
             return Err(Obstacle::Discovery(DISCOVERY_TIME));
         }
         if search.is_ordered {

@@ -119,6 +119,7 @@ impl Membership {
         };
         let leaving = view.hosts().filter(|member| member.offer.is_leaving);
         Some(Placement {
+            cluster: Some(view.cluster),
             epoch: view.epoch,
             term: view.term,
             other_term: view.other_term,

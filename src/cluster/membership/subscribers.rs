@@ -1,0 +1,129 @@
+//! [`Subscribers`]: the clients of a member. It sends them the directory, and waits for them when it leaves.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::mem::DropGuard;
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use futures_util::{Stream, stream};
+use tokio::sync::watch;
+
+use crate::cluster::directory::{DIRECTORY, Directory, Request};
+use crate::cluster::entities::placement::{Placement, ProcessId};
+use crate::error::HandlerExists;
+use crate::node_state::NodeState;
+use crate::peer::Peer;
+use crate::transport::ClusterTransport;
+use crate::util::sync::Mutex;
+use crate::wire::address::Incarnation;
+
+pub(super) struct Subscribers {
+    node: Arc<NodeState>,
+    own: ProcessId,
+    state: watch::Sender<State>,
+    /// By a number that grows.
+    open: Mutex<BTreeMap<u64, Subscriber>>,
+}
+
+enum State {
+    Joining,
+    Member(Directory),
+    Ended,
+}
+
+#[derive(Clone)]
+struct Subscriber {
+    peer: Peer,
+    /// Closed when the subscription ends. `None` if this member need not wait for that.
+    ended: Option<watch::Sender<()>>,
+}
+
+impl Subscribers {
+    pub(super) fn serve(
+        node: &ClusterTransport,
+        own: ProcessId,
+    ) -> Result<Arc<Self>, HandlerExists> {
+        let this = Arc::new(Self {
+            node: Arc::clone(node.node()),
+            own,
+            state: watch::Sender::new(State::Joining),
+            open: Mutex::default(),
+        });
+        let serving = Arc::clone(&this);
+        DIRECTORY.serve(node, move |from, request| ready(Ok(serving.subscribe(from, request))))?;
+        Ok(this)
+    }
+
+    fn subscribe(
+        self: &Arc<Self>,
+        peer: Peer,
+        request: Request,
+    ) -> impl Stream<Item = Directory> + use<> {
+        let (ended, is_open) = watch::channel(());
+        let ended = (request.released != Some(self.own)).then_some(ended);
+        let mut open = self.open.lock();
+        let number = open.last_key_value().map_or(0, |(last, _)| last + 1);
+        open.insert(number, Subscriber { peer, ended });
+        let listed =
+            DropGuard::new(Arc::clone(self), move |this| _ = this.open.lock().remove(&number));
+        let mut state = self.state.subscribe();
+        state.mark_changed();
+        stream::unfold((state, listed, is_open), async |(mut state, listed, is_open)| {
+            loop {
+                state.changed().await.ok()?;
+                let directory = match &*state.borrow_and_update() {
+                    State::Joining => continue,
+                    State::Member(directory) => directory.clone(),
+                    State::Ended => return None,
+                };
+                return Some((directory, (state, listed, is_open)));
+            }
+        })
+    }
+
+    /// `incarnations` are those of the placement's members, in their order.
+    pub(super) fn on_placement(
+        &self,
+        placement: &Placement,
+        incarnations: impl Iterator<Item = Incarnation>,
+    ) {
+        self.state.send_replace(State::Member(Directory::of(placement, incarnations)));
+    }
+
+    /// Waits until each client has released this member, or is unreachable.
+    pub(super) async fn flushed(self: Arc<Self>) {
+        let open = Vec::from_iter(self.open.lock().values().cloned());
+        let flushed = async |Subscriber { peer, ended }| {
+            let Some(ended) = ended else { return };
+            tokio::select! {
+                biased;
+                () = ended.closed() => {}
+                _ = peer.wait_for_presence(|presence| presence.why_unreachable) => {}
+            }
+        };
+        join_all(open.into_iter().map(flushed)).await;
+    }
+
+    /// Ends the subscriptions.
+    pub(super) fn end(&self) {
+        for Subscriber { peer, .. } in self.open.lock().values() {
+            self.node.runtime.spawn(spare_shutdown(Arc::clone(&self.node), peer.clone()));
+        }
+        self.state.send_replace(State::Ended);
+    }
+}
+
+/// A shutdown would wait until its deadline for a `client` that has crashed to acknowledge the end of its subscription.
+async fn spare_shutdown(node: Arc<NodeState>, client: Peer) {
+    let unreachable = async {
+        node.shutting_down().await;
+        client.wait_for_presence(|presence| presence.why_unreachable).await;
+    };
+    tokio::select! {
+        biased;
+        _ = node.closing() => {}
+        () = client.wait_for_presence(|presence| (!presence.is_connected).then_some(())) => {}
+        () = unreachable => client.disconnect(),
+    }
+}
