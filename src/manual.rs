@@ -47,6 +47,7 @@ pub mod guide {}
 /// [member]: crate::atomr::Cluster
 /// [memory]: crate::ConfigBuilder::total_memory
 /// [observability]: crate::manual#further-pages
+/// [secret]: crate::ClusterSecret
 /// [testing]: crate::manual#further-pages
 /// [tool]: crate::manual#further-pages
 ///

@@ -310,20 +310,7 @@ impl RemoteActors {
         &self,
         letter: &DeadLetter<'_>,
     ) -> Option<Result<M, FrameError>> {
-        let (header, message) = Header::split(letter.tell.payload);
-        let header = header.unwrap_or_default();
-        // A message that this node has failed to return is not its own.
-        if letter.tell.manifest != type_name::<M>()
-            || header.ask.is_some()
-            || header.returned.is_some()
-        {
-            return None;
-        }
-        Some(
-            self.core
-                .decode(cbor::Sender::SameType, message, Duration::ZERO)
-                .map_err(FrameError::Decode),
-        )
+        self.core.decode_dead_letter(letter)
     }
 
     /// Watches `target`, as `ctx.watch` does for actors of the same node. atomr's own `ctx.watch` does nothing for
@@ -427,6 +414,25 @@ impl ActorsCore {
     pub(super) fn sink(&self, others: Option<Arc<dyn RemoteMessageSink>>) -> TellSink {
         self.startup.end_soon();
         TellSink::new::<RemoteActors>(Arc::new(Incoming { actors: self.arc(), others }))
+    }
+
+    pub(super) fn decode_dead_letter<M: DeserializeOwned>(
+        &self,
+        letter: &DeadLetter<'_>,
+    ) -> Option<Result<M, FrameError>> {
+        let (header, message) = Header::split(letter.tell.payload);
+        let header = header.unwrap_or_default();
+        // A message that this node has failed to return is not its own.
+        if letter.tell.manifest != type_name::<M>()
+            || header.ask.is_some()
+            || header.returned.is_some()
+        {
+            return None;
+        }
+        Some(
+            self.decode(cbor::Sender::SameType, message, Duration::ZERO)
+                .map_err(FrameError::Decode),
+        )
     }
 
     fn arc(&self) -> Arc<Self> {

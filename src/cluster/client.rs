@@ -78,7 +78,7 @@ impl ClusterClient {
         actors: Arc<ActorsCore>,
         seeds: impl IntoIterator<Item = impl ToString>,
     ) -> Result<Self, StartError> {
-        let seeds = find_seeds(node, seeds)?;
+        let seeds = find_seeds(node, seeds)?.outlasting_drain();
         let region = Region::of(&actors);
         node.on_tell_sink(region.sink(actors.sink(None)))?;
         node.runtime().spawn(Follower::new(actors, Arc::clone(&region)).run(seeds));

@@ -17,6 +17,7 @@ use super::ClusterTransport;
 use crate::connection::accept::discovery::{Discovery, Found, Pending};
 use crate::connection::registry::Registry;
 use crate::error::AssociationError;
+use crate::node_state::NodeState;
 use crate::peer::PeerCore;
 use crate::telemetry::event::Event;
 use crate::wire::address::{Address, AddressError, Incarnation};
@@ -106,6 +107,8 @@ pub struct Seeds {
     began: Instant,
     /// The records of this node's own name, if that is a seed. The node need not find itself there.
     own_records: Vec<Address>,
+    /// Whether it goes on during a shutdown, until the node closes.
+    outlasts_drain: bool,
 }
 
 /// Something that is found out again and again.
@@ -173,7 +176,13 @@ impl Seeds {
             absent: VecDeque::new(),
             began: Instant::now(),
             own_records: Vec::new(),
+            outlasts_drain: false,
         }
+    }
+
+    /// For a node whose shutdown waits for messages that need the seeds.
+    pub(crate) fn outlasting_drain(self) -> Self {
+        Self { outlasts_drain: true, ..self }
     }
 
     pub(crate) fn add(&mut self, seed: Address) {
@@ -239,7 +248,7 @@ impl Seeds {
         let next = next.unwrap_or(now + RETRY_INTERVAL).min(now + RETRY_INTERVAL);
         tokio::select! {
             biased;
-            () = self.registry.node.shutting_down() => return None,
+            () = end(&self.registry.node, self.outlasts_drain) => return None,
             Some(Ok(done)) = self.tasks.join_next() => match done {
                 Done::Resolved(name, records) => self.resolved(&name, records),
                 Done::Identified(record, found) => self.identified(&record, found, is_member),
@@ -251,7 +260,9 @@ impl Seeds {
 
     /// `None` if the node shuts down.
     fn start_due(&mut self, is_member: &impl Fn(&Address) -> bool) -> Option<()> {
-        let discovery = self.discovery.upgrade().filter(|_| self.registry.node.is_running())?;
+        let (node, outlasts_drain) = (&self.registry.node, self.outlasts_drain);
+        let goes_on = if outlasts_drain { !node.is_closing() } else { node.is_running() };
+        let discovery = self.discovery.upgrade().filter(|_| goes_on)?;
         let now = Instant::now();
         if self.lost.prune(now, is_member) {
             self.update_records();
@@ -265,7 +276,7 @@ impl Seeds {
             } else {
                 (entry.due, entry.attempted) = (None, now);
                 let lookup = Arc::clone(&discovery).records(name.clone());
-                spawn(tasks, registry, lookup, name.clone(), Done::Resolved);
+                spawn(tasks, registry, outlasts_drain, lookup, name.clone(), Done::Resolved);
             }
         }
         let mut due: Vec<_> = records.iter_mut().filter(|(_, entry)| entry.is_due(now)).collect();
@@ -285,7 +296,7 @@ impl Seeds {
             } else if tasks.len() < MAX_PROBES {
                 (entry.due, entry.attempted) = (None, now);
                 let probe = Arc::clone(&discovery).identify(record.clone());
-                spawn(tasks, registry, probe, record.clone(), Done::Identified);
+                spawn(tasks, registry, outlasts_drain, probe, record.clone(), Done::Identified);
             }
         }
         Some(())
@@ -404,15 +415,22 @@ fn check(
     }
 }
 
+/// Waits until the discovery has to end.
+fn end(node: &Arc<NodeState>, outlasts_drain: bool) -> impl Future<Output = ()> + use<> {
+    let node = Arc::clone(node);
+    async move { if outlasts_drain { _ = node.closing().await } else { node.shutting_down().await } }
+}
+
 /// Runs `work` on the node's runtime. It ends with the node, whose socket it holds.
 fn spawn<T: 'static>(
     tasks: &mut JoinSet<Done>,
     registry: &Registry,
+    outlasts_drain: bool,
     work: Pending<T>,
     about: Address,
     done: fn(Address, Result<T, AssociationError>) -> Done,
 ) {
-    let shutting_down = registry.node.shutting_down();
+    let shutting_down = end(&registry.node, outlasts_drain);
     let task = async move {
         tokio::select! {
             biased;

@@ -213,6 +213,21 @@ impl<Q, T, E> Feed<Q, T, E> {
         self.open_encoded(node.into(), to, self.encode_request(request))
     }
 
+    /// Subscribes as a handler does, which may open a finite feed while its node shuts down.
+    pub(crate) async fn subscribe_despite_drain(
+        self,
+        node: WeakTransport,
+        to: &Address,
+        request: &Q,
+    ) -> Result<Subscription<T, E>, MethodError<E>>
+    where
+        Q: Serialize,
+        T: 'static,
+        E: DeserializeOwned + Send + 'static,
+    {
+        nesting::serve(Tier::OUTERMOST, async { self.subscribe(node, to, request).await }).await
+    }
+
     pub(super) fn encode_request(self, request: &Q) -> Result<Bytes, CallError>
     where
         Q: Serialize,

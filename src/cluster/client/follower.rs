@@ -171,10 +171,12 @@ async fn receive(
     }
     let mut subscription = match stage {
         Stage::Open(subscription) => subscription,
-        Stage::New | Stage::Failed => match DIRECTORY.subscribe(node, to, &request).await {
-            Ok(subscription) => Box::new(subscription),
-            Err(error) => return (Err(Some(error)), Stage::Failed),
-        },
+        Stage::New | Stage::Failed => {
+            match DIRECTORY.subscribe_despite_drain(node, to, &request).await {
+                Ok(subscription) => Box::new(subscription),
+                Err(error) => return (Err(Some(error)), Stage::Failed),
+            }
+        }
     };
     match subscription.recv().await {
         Some(Ok(directory)) => (Ok(directory), Stage::Open(subscription)),

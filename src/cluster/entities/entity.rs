@@ -104,7 +104,8 @@ impl EntityKind {
     /// listed keys that it owns. If `list` fails or exceeds the [`hook_timeout`](Self::hook_timeout), or a listed key cannot start, it warns and calls
     /// `list` again, after 1 to 16 s. Only the members' memory limits the number of keys.
     ///
-    /// A listed entity still stops when it is idle, unless it calls [`Instance::keep_alive`].
+    /// A listed entity still stops when it is idle, unless it calls [`Instance::keep_alive`]. Each entity of such a kind starts again at once
+    /// after a panic, because its handler may have stored that it must run.
     #[doc(alias("remember_entities", "reminders"))]
     pub fn start_keys<F>(self, list: impl Fn() -> F + Send + Sync + 'static) -> Self
     where

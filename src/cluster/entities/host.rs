@@ -181,6 +181,9 @@ impl Host {
         }
         let kind = state.kinds.get(&key.kind).filter(|_| state.placement.owns(key)).cloned();
         let kind = kind.ok_or_else(|| undecodable("this member does not own the entity".into()))?;
+        if kind.singleton.is_some() && !key.is_singleton {
+            return Err(undecodable("this is a singleton, which has no keys".into()));
+        }
         let Some(slot) = state.slot(region, &kind, path, key) else {
             let delivery = Delivery::new(arrival, self.next_arrival(), envelope, "");
             send_back(region, path, [delivery], Some(Return::NoMemory));

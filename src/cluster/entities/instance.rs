@@ -109,8 +109,8 @@ impl<E: Entity> Instance<E> {
         Trigger::after(&self.slot, self.fence, delay, Source::Once(Box::new(message)))
     }
 
-    /// Like [`tell_after`](Self::tell_after), but after each `interval`. If the instance is too busy for that, it skips the times that it
-    /// has missed.
+    /// Like [`tell_after`](Self::tell_after), but after each `interval`. If the timer is due again when its handler ends, it waits
+    /// for another interval.
     ///
     /// # Errors
     /// [`EntityError::TooManyTriggers`] and [`EntityError::ZeroInterval`].

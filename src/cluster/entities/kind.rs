@@ -67,7 +67,7 @@ impl Kind {
         Self {
             name: settings.name.as_str().into(),
             counters: Arc::default(),
-            lister: settings.start_keys.clone().map(Lister::new),
+            lister: settings.start_keys.clone().filter(|_| singleton.is_none()).map(Lister::new),
             manifest: type_name::<E::Msg>(),
             singleton,
             hook_timeout,

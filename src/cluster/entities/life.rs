@@ -130,7 +130,11 @@ impl Life<'_> {
         let order = host.on_stopped(region, slot, has_failed);
         self.is_wanted =
             self.kind.singleton.is_some() && (has_failed || order != Some(Order::Stop));
-        if slot.is_kept_alive() && (has_failed || order >= Some(Order::Move)) {
+        // An instance may ask to be kept alive after it was told to stop. And one that panics may have stored just before that it must run.
+        let has_panicked = matches!(end, End::Panicked { .. });
+        if (slot.is_kept_alive() && (has_failed || order != Some(Order::Stop)))
+            || (has_panicked && self.kind.lister.is_some())
+        {
             slot.want();
         }
         match end {

@@ -28,9 +28,11 @@ use crate::cluster::actors::remote::encode_behind;
 use crate::cluster::actors::reply_to::ReplyTo;
 use crate::error::{AssociationError, CallError, SendError};
 use crate::messaging::mailbox::{GRACE, local_window, unencodable};
+use crate::messaging::tell::dead_letters::DeadLetter;
 use crate::payload::scratch::Scratch;
 use crate::util::tasks::after;
 use crate::util::yielding::consume_budget;
+use crate::wire::frame::FrameError;
 use crate::wire::mailbox::AskHeader;
 
 /// All entities of one kind, whose messages are of the type `M`; made by [`Cluster::entities`](crate::atomr::Cluster::entities),
@@ -54,6 +56,19 @@ impl<M> Entities<M> {
     /// [`EntityError::KeyTooLong`]: the key has more than 1024 bytes.
     pub fn get(&self, key: impl AsRef<str>) -> Result<EntityRef<M>, EntityError> {
         Ok(EntityRef::at(&self.region, &naming::path(&self.name, key.as_ref())?))
+    }
+
+    /// Returns the message of a [dead letter](crate::ClusterTransport::on_dead_letter). `None` if the letter was for no entity of this kind,
+    /// or is that of an ask, whose caller gets the error.
+    ///
+    /// # Errors
+    /// [`FrameError`], if the message was lost because it could not be encoded or was too large.
+    pub fn decode_dead_letter(&self, letter: &DeadLetter<'_>) -> Option<Result<M, FrameError>>
+    where
+        M: DeserializeOwned,
+    {
+        naming::split(letter.tell.target_path).filter(|(name, _)| *name == &*self.name)?;
+        self.region.actors.decode_dead_letter(letter)
     }
 }
 

@@ -105,6 +105,9 @@ pub(super) async fn serve<E: Entity>(
         };
         let outcome = handle(&mut entity, &instance, work, hook_timeout).await;
         let took = *last_end.insert(Instant::now()) - began;
+        if has_fired {
+            slot.triggers.on_handled(began + took);
+        }
         slot.counters.handler_micros.add(micros(took));
         durations.push(took);
         // That was no accident, because the next handler may wait for the same entity.

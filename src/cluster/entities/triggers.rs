@@ -46,6 +46,8 @@ struct State {
     entries: BTreeMap<u64, Box<Entry>>,
     /// Each with its number.
     by_time: BTreeSet<(Instant, u64)>,
+    /// The number of the repeated timer whose handler is running.
+    fired: Option<u64>,
 }
 
 struct Entry {
@@ -201,11 +203,24 @@ impl Triggers {
             return Some(entry.source);
         };
         let fired = Source::Repeated(Arc::clone(make), *interval);
-        // The times that it has missed are skipped.
-        entry.due =
-            due.checked_add(*interval).filter(|next| *next > now).or(now.checked_add(*interval));
+        entry.due = due.checked_add(*interval);
         state.insert(number, entry);
+        state.fired = Some(number);
         Some(fired)
+    }
+
+    /// The handler for the last [`fire`](Self::fire) has ended. If a repeated timer is due again, it skips that time and waits for a
+    /// whole interval. Otherwise a slow one would leave the mailbox only one message in each of its turns.
+    pub(super) fn on_handled(&self, now: Instant) {
+        let mut state = self.state.lock();
+        let Some(number) = state.fired.take() else { return };
+        let Some(mut entry) = state.remove(number) else { return };
+        if let Source::Repeated(_, interval) = entry.source
+            && entry.due.is_some_and(|due| due <= now)
+        {
+            entry.due = now.checked_add(interval);
+        }
+        state.insert(number, entry);
     }
 }
 

@@ -1,6 +1,6 @@
 //! [`Subscribers`]: the clients of a member. It sends them the directory, and waits for them when it leaves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::mem::DropGuard;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::node_state::NodeState;
 use crate::peer::Peer;
 use crate::transport::ClusterTransport;
 use crate::util::sync::Mutex;
-use crate::wire::address::Incarnation;
+use crate::wire::address::{Address, Incarnation};
 
 pub(super) struct Subscribers {
     node: Arc<NodeState>,
@@ -24,6 +24,8 @@ pub(super) struct Subscribers {
     state: watch::Sender<State>,
     /// By a number that grows.
     open: Mutex<BTreeMap<u64, Subscriber>>,
+    /// The clients for which [`spare_shutdown`](Self::spare_shutdown) runs.
+    watched: Mutex<BTreeSet<Address>>,
 }
 
 enum State {
@@ -49,6 +51,7 @@ impl Subscribers {
             own,
             state: watch::Sender::new(State::Joining),
             open: Mutex::default(),
+            watched: Mutex::default(),
         });
         let serving = Arc::clone(&this);
         DIRECTORY.serve(node, move |from, request| ready(Ok(serving.subscribe(from, request))))?;
@@ -60,6 +63,9 @@ impl Subscribers {
         peer: Peer,
         request: Request,
     ) -> impl Stream<Item = Directory> + use<> {
+        if self.watched.lock().insert(peer.address().clone()) {
+            self.node.runtime.spawn(Arc::clone(self).spare_shutdown(peer.clone()));
+        }
         let (ended, is_open) = watch::channel(());
         let ended = (request.released != Some(self.own)).then_some(ended);
         let mut open = self.open.lock();
@@ -107,23 +113,32 @@ impl Subscribers {
 
     /// Ends the subscriptions.
     pub(super) fn end(&self) {
-        for Subscriber { peer, .. } in self.open.lock().values() {
-            self.node.runtime.spawn(spare_shutdown(Arc::clone(&self.node), peer.clone()));
-        }
         self.state.send_replace(State::Ended);
     }
-}
 
-/// A shutdown would wait until its deadline for a `client` that has crashed to acknowledge the end of its subscription.
-async fn spare_shutdown(node: Arc<NodeState>, client: Peer) {
-    let unreachable = async {
-        node.shutting_down().await;
-        client.wait_for_presence(|presence| presence.why_unreachable).await;
-    };
-    tokio::select! {
-        biased;
-        _ = node.closing() => {}
-        () = client.wait_for_presence(|presence| (!presence.is_connected).then_some(())) => {}
-        () = unreachable => client.disconnect(),
+    /// Gives up on a `client` that is unreachable when the node shuts down. The shutdown would otherwise wait until its deadline, for the
+    /// client to acknowledge its replies and the end of its subscription. Runs until the client has gone, and nothing waits for it.
+    async fn spare_shutdown(self: Arc<Self>, client: Peer) {
+        let unreachable = async {
+            self.node.shutting_down().await;
+            let _ = self.state.subscribe().wait_for(|state| matches!(state, State::Ended)).await;
+            client.wait_for_presence(|it| it.why_unreachable.and(it.process)).await
+        };
+        let gone = async {
+            loop {
+                client.wait_for_presence(|it| (!it.is_connected).then_some(())).await;
+                let _cycle = client.settled().await;
+                if !client.presence().is_connected {
+                    break;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = self.node.closing() => {}
+            () = gone => {}
+            process = unreachable => client.quarantine(process),
+        }
+        self.watched.lock().remove(client.address());
     }
 }

@@ -162,3 +162,48 @@ async fn client_says_why_it_knows_no_owner() {
     world.simulation.crash(&address(0));
     assert!(ask(client(&world, 2).1).await.contains("reached no member"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn client_that_shuts_down_at_once_delivers_its_message() {
+    let (world, _) = bank(1, 3).await;
+    let (node, client) = client(&world, 0);
+    client.entities("account").unwrap().get("k").unwrap().tell(Job::new(CLIENTS, MS));
+    let report = node.shutdown(secs(5)).await;
+    assert!(report.is_clean() && report.took < secs(1), "{report:?}");
+    assert_eq!(count_lost(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn replies_to_a_client_that_has_crashed_hold_up_no_shutdown() {
+    for later in [secs(2), secs(45)] {
+        let world = puppets::formed(1).await;
+        Hooks::new().declare(&world, &[0], "puppet");
+        let (node, client) = client(&world, 0);
+        let _ask =
+            client.singleton("puppet").unwrap().ask(|reply| Op::Work(secs(2), reply), secs(5));
+        sleep(secs(1)).await;
+        world.simulation.crash(node.address());
+        sleep(later).await;
+        let report = world[0].node.shutdown(secs(30)).await;
+        assert!(report.took < secs(6), "{report:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn singleton_refuses_keys_and_the_client_gets_its_message_back() {
+    let world = puppets::formed(1).await;
+    world[0].cluster().singleton("one", Hooks::new().starter(0)).unwrap();
+    let node = world.simulation.start(Config::builder("sys").build().unwrap(), "client").unwrap();
+    let entities = ClusterClient::connect(&node, &world.seeds).unwrap().entities("one").unwrap();
+    let error = ping(&entities.get("k").unwrap(), secs(5)).await.unwrap_err();
+    assert!(error.to_string().contains("singleton"), "{error}");
+    let (sender, mut letters) = tokio::sync::mpsc::unbounded_channel();
+    let decoder = entities.clone();
+    node.on_dead_letter(move |letter| {
+        _ = decoder.decode_dead_letter(&letter).map(|it| sender.send(it))
+    })
+    .unwrap();
+    entities.get("k").unwrap().tell(Op::Hang);
+    sleep(secs(1)).await;
+    assert!(matches!(letters.try_recv(), Ok(Ok(Op::Hang))));
+}

@@ -87,6 +87,8 @@ async fn slow_timer_takes_turns_with_messages_and_does_not_pile_up() {
     ping(&entity, secs(5)).await.unwrap();
     sleep(secs(60)).await;
     assert!(entity.ask(Op::Count, 1100 * MS).await.unwrap() < 65);
+    (0..100).for_each(|_| entity.tell(Op::Sleep(Duration::ZERO)));
+    ping(&entity, secs(3)).await.unwrap();
     sleep(secs(125)).await;
     assert_eq!(entity.ask(Op::Count, secs(1)).await, Ok(0), "it was idle");
 
@@ -130,6 +132,26 @@ async fn instance_that_is_kept_alive_outlasts_idleness_and_a_panic_until_it_revo
     entity.tell(Op::KeepAlive(false));
     sleep(secs(121)).await;
     assert_eq!(live(&running), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn entity_that_may_have_stored_a_deadline_starts_again() {
+    let world = formed(1).await;
+    let starts = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&starts);
+    let hooks = Hooks::new().start(move |_| {
+        counted.fetch_add(1, Relaxed);
+        async { Ok(()) }
+    });
+    hooks.declare(&world, &[0], listing(&Keys::default())).get("k").unwrap().tell(Op::Panic);
+    sleep(secs(200)).await;
+    assert_eq!(starts.swap(0, Relaxed), 2);
+
+    // It asks to be kept alive when it is already stopping.
+    let hooks = hooks.post_stop(async |instance| instance.keep_alive(true));
+    hooks.declare(&world, &[0], "other").get("k").unwrap().tell(Op::Sleep(MS));
+    sleep(secs(130)).await;
+    assert_eq!(starts.load(Relaxed), 2);
 }
 
 #[tokio::test(start_paused = true)]

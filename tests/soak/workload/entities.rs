@@ -20,8 +20,11 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// As for an actor's asks.
 const TIMEOUT: Duration = Duration::from_secs(29);
 
-/// The reply is the id and the fencing number.
-pub(crate) type Message = (u64, ReplyTo<(u64, u64)>);
+/// The key that runs without a message.
+const LISTED: &str = "0";
+
+/// The reply is the id and the fencing number. `None` is from a timer.
+pub(crate) type Message = Option<(u64, ReplyTo<(u64, u64)>)>;
 
 struct Account {
     cx: Arc<Context>,
@@ -32,7 +35,8 @@ struct Account {
 impl Entity for Account {
     type Msg = Message;
 
-    async fn handle(&mut self, instance: &Instance<Self>, (id, reply): Message) {
+    async fn handle(&mut self, instance: &Instance<Self>, message: Message) {
+        let Some((id, reply)) = message else { return };
         if self.latest.insert(id / IDS, id) >= Some(id) {
             self.cx
                 .journal
@@ -44,9 +48,13 @@ impl Entity for Account {
 
 pub(crate) fn declare(cluster: &Cluster, cx: &Arc<Context>) -> Entities<Message> {
     let cx = Arc::clone(cx);
-    let start =
-        move |_| std::future::ready(Ok(Account { cx: Arc::clone(&cx), latest: HashMap::new() }));
-    cluster.entities(EntityKind::new("account").idle_timeout(IDLE_TIMEOUT), start).unwrap()
+    let start = move |instance: Instance<Account>| {
+        instance.keep_alive(instance.key() == LISTED);
+        instance.tell_every(IDLE_TIMEOUT / 3, || None).unwrap();
+        std::future::ready(Ok(Account { cx: Arc::clone(&cx), latest: HashMap::new() }))
+    };
+    let kind = EntityKind::new("account").idle_timeout(IDLE_TIMEOUT);
+    cluster.entities(kind.start_keys(async || Ok(vec![LISTED.into()])), start).unwrap()
 }
 
 pub(super) async fn ask(mut worker: Worker, accounts: Entities<Message>) {
@@ -56,7 +64,7 @@ pub(super) async fn ask(mut worker: Worker, accounts: Entities<Message>) {
         let Worker { cx, random } = &mut worker;
         let key = random.below(KEYS);
         let (account, ids) = (accounts.get(key.to_string()).unwrap(), [cx.id(), cx.id()]);
-        let replies = join_all(ids.map(|id| account.ask(|reply| (id, reply), TIMEOUT))).await;
+        let replies = join_all(ids.map(|id| account.ask(|reply| Some((id, reply)), TIMEOUT))).await;
         for (asked, (id, fence)) in
             ids.into_iter().zip(replies).filter_map(|(id, reply)| Some((id, reply.ok()?)))
         {
