@@ -1,19 +1,20 @@
 //! [`Host`]: the entities that this node owns. It takes their messages, and decides when each may start and must stop.
 
+mod state;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Notify;
 
+use self::state::{HostState, sorted};
 use super::Region;
-use super::claims::{Claims, Handover, Running};
-use super::counters::Counters;
+use super::claims::{Handover, Running};
 use super::delivery::{Delivery, Envelope, send_back};
 use super::hook_timer::HookTimer;
 use super::interruptions::Interruptions;
 use super::kind::Kind;
-use super::life;
 use super::lister::Lister;
 use super::naming::{self, EntityError};
 use super::placement::{Key, KindId, Placement, ProcessId};
@@ -42,24 +43,6 @@ pub(super) struct Host {
     pub(super) residents: Residents,
     pub(super) hook_timer: HookTimer,
     pub(super) interruptions: Arc<Interruptions>,
-}
-
-#[derive(Default)]
-struct HostState {
-    kinds: BTreeMap<KindId, Arc<Kind>>,
-    /// By the name of the kind. They outlast the `kinds`.
-    counters: BTreeMap<Arc<str>, Arc<Counters>>,
-    slots: foldhash::HashMap<Arc<str>, Arc<Slot>>,
-    placement: Arc<Placement>,
-    claims: Claims,
-    /// The entities that still run here, by the member that owns them now. Each has its digest and its path.
-    departing: BTreeMap<ProcessId, BTreeSet<(u32, Arc<str>)>>,
-    /// Whether it takes no further messages, because this member is leaving or has ended.
-    is_closed: bool,
-    started_in_term: u32,
-    /// Whether an instance has failed or stopped itself in this term, as one does that its store refuses.
-    may_be_refused: bool,
-    moved: u64,
 }
 
 impl Host {
@@ -363,87 +346,6 @@ impl Host {
         let state = self.state.read();
         state.claims.awaits(&state.placement, member)
     }
-}
-
-impl HostState {
-    /// The slot for `path`, which gets a task if it is new. `None` if the node has no memory for that.
-    fn slot(
-        &mut self,
-        region: &Region,
-        kind: &Arc<Kind>,
-        path: &str,
-        key: Key,
-    ) -> Option<Arc<Slot>> {
-        if let Some(slot) = self.slots.get(path) {
-            return Some(Arc::clone(slot));
-        }
-        let residents = &region.host.residents;
-        let bytes = kind.bytes + path.len();
-        let memory = match kind.singleton {
-            Some(_) => residents.charge(bytes),
-            None => residents.make_room(bytes)?,
-        };
-        let slot = Arc::new(Slot::new(path.into(), key, bytes, Arc::clone(&kind.counters)));
-        if self.is_closed {
-            slot.close();
-        }
-        life::spawn(region, Arc::clone(kind), Arc::clone(&slot), memory);
-        self.slots.insert(Arc::clone(&slot.path), Arc::clone(&slot));
-        Some(slot)
-    }
-
-    fn remove(&mut self, slot: &Slot) {
-        self.slots.remove(&slot.path);
-        if self.slots.len() < self.slots.capacity() / 8 {
-            self.slots.shrink_to(2 * self.slots.len());
-        }
-    }
-
-    /// Stops the entities that this member no longer owns, or aborts all for this cause. Their messages return to their senders.
-    fn release(&mut self, region: &Region, abort: Option<Interruption>) {
-        let all = abort.is_some();
-        self.departing = Default::default();
-        for slot in sorted(self.slots.values().filter(|slot| all || !self.placement.owns(slot.key)))
-        {
-            if let Some(cause) = abort.filter(|_| slot.has_state()) {
-                region.host.interruptions.note(slot, cause);
-            }
-            let is_running = slot.give_order(if all { Order::Abort } else { Order::Move });
-            send_back(region, &slot.path, slot.take_all(), None);
-            if is_running && let Some(owner) = self.placement.owner(slot.key) {
-                let entity = (slot.key.digest(), Arc::clone(&slot.path));
-                self.departing.entry(owner.process).or_default().insert(entity);
-            }
-        }
-    }
-
-    /// Returns whether the instance in `slot`, which has stopped, was one of the `departing`.
-    fn end_departure(&mut self, slot: &Slot) -> bool {
-        let Some(owner) = self.placement.owner(slot.key) else { return false };
-        let Some(entities) = self.departing.get_mut(&owner.process) else { return false };
-        let was_departing = entities.remove(&(slot.key.digest(), Arc::clone(&slot.path)));
-        if entities.is_empty() {
-            self.departing.remove(&owner.process);
-        }
-        was_departing
-    }
-
-    fn start_singletons(&mut self, region: &Region) {
-        for kind in Vec::from_iter(self.kinds.values().cloned()) {
-            let Some(path) = &kind.singleton else { continue };
-            let key = Key::new(&kind.name, path);
-            if self.placement.owns(key) {
-                self.slot(region, &kind, path, key);
-            }
-        }
-    }
-}
-
-/// So that a simulation repeats.
-fn sorted<'a>(slots: impl Iterator<Item = &'a Arc<Slot>>) -> Vec<&'a Arc<Slot>> {
-    let mut slots = Vec::from_iter(slots);
-    slots.sort_by_key(|slot| slot.key.digest());
-    slots
 }
 
 /// The sender has a view that is on its way to this node.

@@ -154,7 +154,7 @@ impl Life<'_> {
     }
 
     fn end_triggers(&self) {
-        // The hook has reported a destructor that panics, and nothing is left to do about it.
+        // A message's destructor may panic, which must not end the key's task.
         let _ = catch_unwind(AssertUnwindSafe(|| self.slot.triggers.close()));
     }
 

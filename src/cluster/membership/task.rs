@@ -100,9 +100,9 @@ impl Driver {
                 let quick_tick = test_network.quick_tick(membership);
                 let tick = async {
                     tokio::select! {
-                    biased;
-                    _ = ticks.tick() => {}
-                    () = quick_tick => {}
+                        biased;
+                        _ = ticks.tick() => {}
+                        () = quick_tick => {}
                     }
                 };
                 // The tick comes before the gossip, so that a process that resumes checks its lease first.
