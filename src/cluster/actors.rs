@@ -5,7 +5,7 @@
 //!
 //! * `remote` sends, and `incoming` receives what passes the `checks`.
 //! * `selection` reads the path of an actor.
-//! * `handle` has the references in messages, and `ask`, `reply_to` and `asker` the replies.
+//! * `handle` has the references in messages, which `coding` supports, and `ask`, `reply_to` and `asker` the replies.
 //! * `watch` is the watching side of death watch, and `watchers` the watched side. `monitor` checks the nodes of both.
 //! * `exposure` has the exposed actors. Each is started with an `observer`, through which its `mailbox` learns what it has handled.
 //!   The sender of each message there is a `token`.
@@ -40,8 +40,9 @@ use crate::wire::mailbox::Header;
 pub(super) mod ask;
 mod asker;
 pub(super) mod checks;
+pub(super) mod coding;
 mod exposure;
-pub(super) mod handle;
+mod handle;
 mod incoming;
 mod mailbox;
 mod members;

@@ -3,12 +3,12 @@
 //! A message to an entity is a tell to its owner, with a header that names the placement by which it was sent. An owner never
 //! forwards a message. It returns one that it cannot take, and the sender sends that to the next owner before any later one.
 //!
-//! * `entity` is what an application implements, `instance` what that gets, and `reference` what it sends with. `naming` makes an entity's path.
+//! * `entity` is what an application implements, and `reference` what it sends with. `naming` makes an entity's path.
 //! * On the sending side, each entity has a `route`, with a `link` to its owner and the messages that are `held`. The `router` has all routes.
 //! * On the owner, each entity has a `slot` with a `delivery` for each message, and a task that runs its `life`. The `host` has all slots.
 //!   Its `claims` say which entities may still run elsewhere, and the `term` gives each instance its fencing number.
 //! * The `kind` starts an instance, and `serving` runs it. An ask learns from `caller` which entity has made it.
-//! * Without a message, `triggers` make an instance work, and the `lister` makes one start. The `counters` are for operators.
+//! * Without a message, a slot's `triggers` make an instance work, and a kind's `lister` makes one start. The `counters` are for operators.
 //! * Under stress, `durations` sheds asks, `retries` brakes failed starts, and `residents` limits the entities' memory. The `hook_timer`
 //!   cancels what hangs, and `interruptions` reports that.
 
@@ -21,12 +21,10 @@ mod entity;
 mod held;
 mod hook_timer;
 mod host;
-mod instance;
 mod interruptions;
 mod kind;
 mod life;
 mod link;
-mod lister;
 mod naming;
 pub(super) mod placement;
 mod reference;
@@ -37,7 +35,6 @@ mod router;
 mod serving;
 mod slot;
 pub(crate) mod term;
-mod triggers;
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -49,15 +46,15 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 pub(super) use self::claims::Handover;
+pub use self::entity::Instance;
 pub use self::entity::{Entity, EntityKind, StartFailure};
 use self::host::Host;
-pub use self::instance::Instance;
 use self::kind::Kind;
 pub use self::naming::EntityError;
 use self::placement::{Key, KindId, Placement, ProcessId};
 pub use self::reference::{Entities, EntityRef};
 use self::router::Router;
-pub use self::triggers::Trigger;
+pub use self::slot::triggers::Trigger;
 use super::actors::ActorsCore;
 use crate::error::CallError;
 use crate::messaging::sink::{Arrival, RemoteMessageSink, TellSink, Undelivered};

@@ -4,76 +4,22 @@ use std::any::type_name;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
-use std::time::Duration;
 
 use atomr_core::actor::{ActorPath, ActorRef, Sender as AtomrSender};
-use bytes::BytesMut;
-use serde::de::{DeserializeOwned, Error};
-use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::task::coop;
 
 use super::checks::MAX_PATH;
+use super::coding::{check_encoding, receiver};
 use super::remote::{RemoteActor, encode, typed};
 use super::{ActorsCore, split};
 use crate::error::SendError;
 use crate::messaging::mailbox::unencodable;
-use crate::payload::cbor::Sender;
-use crate::payload::raw;
 use crate::payload::scratch::Scratch;
 use crate::transport::no_peer;
 use crate::wire::address::{Address, AddressError};
 use crate::wire::frame::FrameError;
-
-tokio::task_local! {
-    /// The node for which a message is being decoded, and the age of that message. The handles in it send through that node.
-    static RECEIVER: (Arc<ActorsCore>, Duration);
-    /// Set while a message is being encoded.
-    static ENCODING: ();
-}
-
-impl ActorsCore {
-    /// Decodes a message that may hold handles. Its `age` is the time that it is known to have waited since it was encoded.
-    pub(crate) fn decode<M: DeserializeOwned>(
-        &self,
-        sender: Sender,
-        payload: &[u8],
-        age: Duration,
-    ) -> Result<M, String> {
-        RECEIVER.sync_scope((self.arc(), age), || raw::decode_from(sender, payload))
-    }
-}
-
-/// Appends a message that may hold handles.
-#[inline]
-pub(super) fn encode_message<M: Serialize>(
-    message: &M,
-    buf: &mut BytesMut,
-) -> Result<(), FrameError> {
-    ENCODING.sync_scope((), || raw::encode(message, buf))
-}
-
-/// Fails outside of a message, where the `reference` could never be read again. The error says what to do `instead`.
-pub(crate) fn check_encoding<E: ser::Error>(reference: &str, instead: &str) -> Result<(), E> {
-    ENCODING.try_with(|_| ()).map_err(|_| {
-        E::custom(format_args!("{reference} can only be in a message to an actor or an entity, or in its reply: {instead}"))
-    })
-}
-
-/// Whether this thread is decoding a message.
-pub(super) fn is_decoding() -> bool {
-    RECEIVER.try_with(|_| ()).is_ok()
-}
-
-/// That of the message which this thread is decoding.
-pub(super) fn age_of_message() -> Duration {
-    RECEIVER.try_with(|(_, age)| *age).unwrap_or_default()
-}
-
-/// The node for which a handle is being decoded.
-pub(crate) fn receiver<E: Error>() -> Result<Arc<ActorsCore>, E> {
-    let outside = "an `ActorHandle`, `EntityRef` or `ReplyTo` can only be in a message to an actor, or in its reply";
-    RECEIVER.try_with(|(actors, _)| Arc::clone(actors)).map_err(|_| E::custom(outside))
-}
 
 /// A typed reference to an actor on any node; made by [`handle_at`](super::RemoteActors::handle_at) or
 /// [`handle_of`](super::RemoteActors::handle_of). Put it into a message, and the receiver can tell, [ask](Self::ask) and

@@ -10,7 +10,7 @@ use atomr_core::actor::{
 use bytes::BytesMut;
 use serde::Serialize;
 
-use super::handle::encode_message;
+use super::coding::encode_message;
 use super::{ActorsCore, REPLY, STOP, TERMINATED, UNWATCH, WATCH};
 use crate::error::{CallError, PeerError, SendError};
 use crate::messaging::mailbox::{Trace, Undeliverable};

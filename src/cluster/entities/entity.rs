@@ -1,13 +1,16 @@
 //! What an application implements and declares: [`Entity`] and [`EntityKind`].
 
+mod instance;
+mod key_list;
+
 use std::time::Duration;
 
 use atomr_core::supervision::SupervisorStrategy;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::instance::Instance;
-use super::lister::KeyList;
+pub use self::instance::Instance;
+pub(super) use self::key_list::KeyList;
 
 /// As in Akka.
 const DEFAULT_IDLE_TIMEOUT: Duration = Duration::from_mins(2);

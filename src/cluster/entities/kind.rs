@@ -1,15 +1,16 @@
 //! [`Kind`]: a kind of entity that this node hosts, without its types.
 
+mod lister;
+
 use std::any::type_name;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(super) use self::lister::Lister;
 use super::Region;
 use super::counters::Counters;
-use super::entity::{Entity, EntityKind, StartFailure};
-use super::instance::Instance;
-use super::lister::Lister;
+use super::entity::{Entity, EntityKind, Instance, StartFailure};
 use super::retries::Retries;
 use super::serving::{End, serve};
 use super::slot::Slot;

@@ -23,7 +23,7 @@ use super::link::Link;
 use super::naming::{self, EntityError};
 use super::route::{Progress, Route};
 use crate::cluster::actors::ask::{Ask, Pending, loss_at};
-use crate::cluster::actors::handle::{check_encoding, receiver};
+use crate::cluster::actors::coding::{check_encoding, receiver};
 use crate::cluster::actors::remote::encode_behind;
 use crate::cluster::actors::reply_to::ReplyTo;
 use crate::error::{AssociationError, CallError, SendError};

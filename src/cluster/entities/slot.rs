@@ -1,5 +1,7 @@
 //! [`Slot`]: the mailbox of one entity on its owner. It outlasts the instances that take its messages, so none is lost between them.
 
+pub(super) mod triggers;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,10 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use self::triggers::Triggers;
 use super::counters::Counters;
 use super::delivery::Delivery;
 use super::naming;
-use super::triggers::Triggers;
 use crate::cluster::entities::placement::Key;
 use crate::messaging::mailbox::Backlog;
 use crate::util::sync::Mutex;

@@ -20,6 +20,7 @@ pub(crate) struct Entities {
     kind: Option<String>,
 
     /// The entity's key; a singleton has none
+    #[arg(id = "entity-key", value_name = "KEY")]
     key: Option<String>,
 }
 

@@ -131,8 +131,9 @@ impl Membership {
 
     /// What its successor may claim if this member is killed now.
     pub(crate) fn abstention(&self) -> Option<Abstention> {
+        // A promise chooses nothing, and a member may keep one for long while too few respond.
         let abstains =
-            self.is_in_view() && self.lease_end.is_some() && self.acceptor.promised.is_none();
+            self.is_in_view() && self.lease_end.is_some() && self.acceptor.accepted.is_none();
         let position = self.position().filter(|_| abstains)?;
         Some(Abstention { process: self.own.id, position })
     }

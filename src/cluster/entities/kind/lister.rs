@@ -1,6 +1,5 @@
 //! [`Lister`]: starts the keys that the application lists, on the member that owns them.
 
-use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
@@ -11,14 +10,13 @@ use tokio::sync::Notify;
 use tokio::task::coop;
 use tokio::time::timeout;
 
-use super::Region;
-use super::entity::StartFailure;
-use super::kind::Kind;
-use super::naming;
-use super::placement::Key;
-use super::serving::text_of;
+use super::Kind;
+use crate::cluster::entities::Region;
+use crate::cluster::entities::entity::KeyList;
+use crate::cluster::entities::naming;
+use crate::cluster::entities::placement::Key;
+use crate::cluster::entities::serving::text_of;
 use crate::util::backoff::jittered;
-use crate::util::tasks::BoxFuture;
 use crate::util::text::{MAX_ERROR_BYTES, escape_truncated};
 
 /// How long the first listing waits for a handover. One long handler elsewhere must not keep all other keys from starting.
@@ -28,42 +26,21 @@ const HANDOVER_WAIT: Duration = Duration::from_secs(1);
 const MIN_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(16);
 
-type List = dyn Fn() -> BoxFuture<'static, Result<Vec<String>, StartFailure>> + Send + Sync;
-
-/// The application's function. Programs may rely on `EntityKind` being unwind safe.
-#[derive(Clone)]
-pub(super) struct KeyList(Arc<AssertUnwindSafe<Box<List>>>);
-
-impl KeyList {
-    pub(super) fn new<F>(list: impl Fn() -> F + Send + Sync + 'static) -> Self
-    where
-        F: Future<Output = Result<Vec<String>, StartFailure>> + Send + 'static,
-    {
-        Self(Arc::new(AssertUnwindSafe(Box::new(move || list().boxed()))))
-    }
-}
-
-impl fmt::Debug for KeyList {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("KeyList")
-    }
-}
-
-pub(super) struct Lister {
+pub(in crate::cluster::entities) struct Lister {
     list: KeyList,
     /// Has a permit if this member may own further keys.
-    pub(super) gained: Notify,
+    pub(in crate::cluster::entities) gained: Notify,
     /// Has a permit if a key that should run does not.
-    pub(super) failed: Notify,
+    pub(in crate::cluster::entities) failed: Notify,
 }
 
 impl Lister {
-    pub(super) fn new(list: KeyList) -> Self {
+    pub(in crate::cluster::entities) fn new(list: KeyList) -> Self {
         Self { list, gained: Notify::new(), failed: Notify::new() }
     }
 
     /// Runs until the member leaves or ends.
-    pub(super) async fn run(region: Arc<Region>, kind: Arc<Kind>) {
+    pub(in crate::cluster::entities) async fn run(region: Arc<Region>, kind: Arc<Kind>) {
         let Some(lister) = &kind.lister else { return };
         tokio::select! {
             biased;
@@ -99,7 +76,7 @@ impl Lister {
 
     async fn start_keys(&self, region: &Region, kind: &Arc<Kind>) -> Result<(), String> {
         let listing =
-            async { region.host.hook_timer.run(kind.hook_timeout, pin!((self.list.0.0)())).await };
+            async { region.host.hook_timer.run(kind.hook_timeout, pin!(self.list.call())).await };
         let keys = match AssertUnwindSafe(listing).catch_unwind().await {
             Ok(Some(keys)) => keys.map_err(|error| error.to_string())?,
             Ok(None) => {

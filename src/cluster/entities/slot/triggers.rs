@@ -12,10 +12,10 @@ use std::time::Duration;
 use atomr_core::actor::ActorPath;
 use tokio::time::Instant;
 
-use super::naming::EntityError;
-use super::slot::Slot;
+use super::Slot;
 use crate::cluster::actors::ActorsCore;
 use crate::cluster::actors::watch::Watcher;
+use crate::cluster::entities::naming::EntityError;
 use crate::util::sync::Mutex;
 use crate::util::text::escape;
 
@@ -23,16 +23,16 @@ use crate::util::text::escape;
 const MAX_TRIGGERS: usize = 100_000;
 
 /// A message of the entity's type.
-pub(super) type Message = Box<dyn Any + Send>;
+pub(in crate::cluster::entities) type Message = Box<dyn Any + Send>;
 
-pub(super) enum Source {
+pub(in crate::cluster::entities) enum Source {
     Once(Message),
     /// With this interval.
     Repeated(Arc<dyn Fn() -> Message + Send + Sync>, Duration),
 }
 
 #[derive(Default)]
-pub(super) struct Triggers {
+pub(in crate::cluster::entities) struct Triggers {
     /// Spares the lock to the instances that have never had one.
     is_used: AtomicBool,
     state: Mutex<State>,
@@ -89,7 +89,7 @@ impl Trigger {
     }
 
     /// For the instance with this `fence`. It does nothing if that has ended.
-    pub(super) fn after(
+    pub(in crate::cluster::entities) fn after(
         slot: &Arc<Slot>,
         fence: u64,
         delay: Duration,
@@ -103,7 +103,7 @@ impl Trigger {
     }
 
     /// The same for the end of the actor at `target`.
-    pub(super) fn watching(
+    pub(in crate::cluster::entities) fn watching(
         slot: &Arc<Slot>,
         fence: u64,
         actors: &Arc<ActorsCore>,
@@ -159,12 +159,12 @@ impl Drop for Watch {
 }
 
 impl Triggers {
-    pub(super) fn open(&self, fence: u64) {
+    pub(in crate::cluster::entities) fn open(&self, fence: u64) {
         self.state.lock().instance = Some(fence);
     }
 
     /// Ends them all. That runs the destructors of their messages.
-    pub(super) fn close(&self) {
+    pub(in crate::cluster::entities) fn close(&self) {
         let ended = std::mem::take(&mut *self.state.lock());
         self.is_used.store(false, Ordering::Relaxed);
         drop(ended);
@@ -185,7 +185,7 @@ impl Triggers {
     }
 
     /// When the first is due.
-    pub(super) fn next(&self) -> Option<Instant> {
+    pub(in crate::cluster::entities) fn next(&self) -> Option<Instant> {
         if !self.is_used.load(Ordering::Relaxed) {
             return None;
         }
@@ -193,7 +193,7 @@ impl Triggers {
     }
 
     /// Takes the first, if it is due.
-    pub(super) fn fire(&self) -> Option<Source> {
+    pub(in crate::cluster::entities) fn fire(&self) -> Option<Source> {
         let now = Instant::now();
         let mut state = self.state.lock();
         let (due, number) = *state.by_time.first().filter(|(due, _)| *due <= now)?;
@@ -211,7 +211,7 @@ impl Triggers {
 
     /// The handler for the last [`fire`](Self::fire) has ended. If a repeated timer is due again, it skips that time and waits for a
     /// whole interval. Otherwise a slow one would leave the mailbox only one message in each of its turns.
-    pub(super) fn on_handled(&self, now: Instant) {
+    pub(in crate::cluster::entities) fn on_handled(&self, now: Instant) {
         let mut state = self.state.lock();
         let Some(number) = state.fired.take() else { return };
         let Some(mut entry) = state.remove(number) else { return };
@@ -241,7 +241,7 @@ impl State {
 
 impl Source {
     /// Runs the application's code. `M` must be the type of the entity's messages.
-    pub(super) fn into_message<M: 'static>(self) -> M {
+    pub(in crate::cluster::entities) fn into_message<M: 'static>(self) -> M {
         let message = match self {
             Self::Once(message) => message,
             Self::Repeated(make, _) => make(),

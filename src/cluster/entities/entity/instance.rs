@@ -7,20 +7,20 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::Region;
-use super::entity::Entity;
-use super::naming::{self, EntityError};
-use super::reference::{Entities, EntityRef};
-use super::slot::Slot;
-use super::triggers::{Message, Source, Trigger};
+use super::Entity;
 use crate::cluster::actors::{ActorHandle, SelectionError};
+use crate::cluster::entities::Region;
+use crate::cluster::entities::naming::{self, EntityError};
+use crate::cluster::entities::reference::{Entities, EntityRef};
+use crate::cluster::entities::slot::Slot;
+use crate::cluster::entities::slot::triggers::{Message, Source, Trigger};
 
 /// One life of an [`Entity`], from its start to its stop.
 pub struct Instance<E> {
-    pub(super) region: Arc<Region>,
-    pub(super) slot: Arc<Slot>,
-    pub(super) fence: u64,
-    pub(super) entity: PhantomData<fn(E)>,
+    pub(in crate::cluster::entities) region: Arc<Region>,
+    pub(in crate::cluster::entities) slot: Arc<Slot>,
+    pub(in crate::cluster::entities) fence: u64,
+    pub(in crate::cluster::entities) entity: PhantomData<fn(E)>,
 }
 
 impl<E> Instance<E> {
