@@ -293,7 +293,7 @@ async fn handle_in_a_message_works_on_any_node() {
         nodes[0].handle(host, "greeter").tell((host, own.clone()));
         assert_eq!(received.recv().await, Some(host));
     }
-    let text = serde_json::to_string(&own).unwrap();
+    let text = serde_json::to_string(&own.path().to_string()).unwrap();
     let error = serde_json::from_str::<ActorHandle<usize>>(&text).unwrap_err();
     assert!(error.to_string().contains("only be in a message to an actor"), "{error}");
 }

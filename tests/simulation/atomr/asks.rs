@@ -214,23 +214,32 @@ async fn ask_fails_when_the_node_is_removed_restarts_or_shuts_down() {
 
 #[tokio::test(start_paused = true)]
 async fn restarted_client_gets_no_reply_to_its_predecessor() {
+    thread_local! {
+        /// The fields of each `ReplyTo` that was sent.
+        static SENT: std::cell::RefCell<Vec<serde_json::Value>> = const { std::cell::RefCell::new(Vec::new()) };
+    }
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct Noted(#[serde(serialize_with = "note")] Question);
+    fn note<S: serde::Serializer>(reply: &Question, serializer: S) -> Result<S::Ok, S::Error> {
+        SENT.with_borrow_mut(|sent| sent.push(serde_json::to_value(reply).unwrap()));
+        serde::Serialize::serialize(reply, serializer)
+    }
     let (simulation, [first, server]) = nodes(Link::new()).await;
     let letters = server.dead_letters();
-    let (_, mut questions) = server.inbox::<Question>("slow");
-    let _old = first.handle(1, "slow").ask(|reply: Question| reply, LONG);
-    let old = questions.recv().await.unwrap();
+    let (_, mut questions) = server.inbox::<Noted>("slow");
+    let _old = first.handle(1, "slow").ask(Noted, LONG);
+    let Noted(old) = questions.recv().await.unwrap();
     let to_sender = server.handle::<u8>(0, "client");
     simulation.crash(&address(0));
 
     let second = Node::start(&simulation, 0).await;
     let (_, mut told) = second.inbox::<u8>("client");
-    let ask = second.handle(1, "slow").ask(|reply: Question| reply, LONG);
-    let new = questions.recv().await.unwrap();
+    let ask = second.handle(1, "slow").ask(Noted, LONG);
+    let Noted(new) = questions.recv().await.unwrap();
     // A real process numbers its asks from the start again. So give the old handle the new number.
-    let mut id = serde_json::to_value(&old).unwrap();
-    id["number"] = serde_json::to_value(&new).unwrap()["number"].take();
-    let mut payload = id["process"].as_u64().unwrap().to_be_bytes().to_vec();
-    payload.extend(id["number"].as_u64().unwrap().to_be_bytes());
+    let sent = SENT.take();
+    let mut payload = sent[0]["process"].as_u64().unwrap().to_be_bytes().to_vec();
+    payload.extend(sent[sent.len() - 1]["number"].as_u64().unwrap().to_be_bytes());
     payload.extend(b"\x03old");
     let stale = cluster_quic::RemoteTell::new("/temp/ask", "atomr/reply", payload);
     server.transport.tell(&address(0), stale).unwrap();

@@ -48,7 +48,10 @@ async fn start_that_hangs_is_cancelled_while_others_finish() {
 #[tokio::test(start_paused = true)]
 async fn slow_start_names_the_setting_that_lets_it_succeed() {
     let world = formed(1).await;
-    let hooks = Hooks::new().start(async |_| Ok(sleep(secs(120)).await));
+    let hooks = Hooks::new().start(async |_| {
+        sleep(secs(120)).await;
+        Ok(())
+    });
     let ask = |kind| ping(&hooks.declare(&world, &[0], kind).get("k").unwrap(), secs(125));
     let error = ask(EntityKind::new("default")).await.unwrap_err();
     assert!(error.is_unhandled() && error.to_string().contains("hook_timeout"), "{error}");

@@ -136,7 +136,10 @@ impl Entity for Puppet {
             }
             Op::Forward(to, reply) => to.tell(Op::TimeLeft(reply)),
             Op::Hang => pending().await,
-            Op::AwaitStop(reply) => reply.send(instance.stop_requested().await),
+            Op::AwaitStop(reply) => {
+                instance.stop_requested().await;
+                reply.send(());
+            }
             Op::Panic => panic_quietly(),
             Op::TellItselfAndPanic => {
                 instance.self_ref().tell(Op::TellItselfAndPanic);

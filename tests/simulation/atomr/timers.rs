@@ -108,7 +108,7 @@ async fn limits_of_timers_are_typed_errors() {
             EntityError::ZeroInterval
         );
         let add = || it.tell_after(secs(60), Op::Panic);
-        let last = (0..100_000).map(|_| add().unwrap()).last();
+        let last = Vec::from_iter((0..100_000).map(|_| add().unwrap())).pop();
         assert!(matches!(add(), Err(EntityError::TooManyTriggers { max: 100_000, .. })));
         last.unwrap().cancel();
         Ok(_ = add()?)
