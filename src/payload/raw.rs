@@ -32,9 +32,27 @@ impl RemoteTell {
         message: &(impl Serialize + ?Sized),
     ) -> Result<Self, FrameError> {
         let mut payload = BytesMut::new();
-        encode(message, &mut payload)?;
+        encode_message(message, &mut payload)?;
         Ok(Self::new(target_path, manifest, payload))
     }
+}
+
+tokio::task_local! {
+    static IN_MESSAGE: ();
+}
+
+/// Like [`encode`], for a message that an actor may receive. Only such a one can hold references to actors.
+#[inline]
+pub(crate) fn encode_message<T: Serialize + ?Sized>(
+    message: &T,
+    buf: &mut BytesMut,
+) -> Result<(), FrameError> {
+    IN_MESSAGE.sync_scope((), || encode(message, buf))
+}
+
+/// Whether this thread is in [`encode_message`].
+pub(crate) fn is_encoding_message() -> bool {
+    IN_MESSAGE.try_with(|_| ()).is_ok()
 }
 
 /// Appends the payload for `value`.

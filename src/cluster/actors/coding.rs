@@ -1,22 +1,18 @@
-//! Encodes and decodes messages that may hold references. serde has no way to pass those their node, so it is in a task-local.
+//! Supports the references in messages. serde has no way to pass those their node, so it is in a task-local.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use serde::de::{DeserializeOwned, Error};
-use serde::{Serialize, ser};
+use serde::ser;
 
 use super::ActorsCore;
 use crate::payload::cbor::Sender;
 use crate::payload::raw;
-use crate::wire::frame::FrameError;
 
 tokio::task_local! {
     /// The node for which a message is being decoded, and the age of that message. The handles in it send through that node.
     static RECEIVER: (Arc<ActorsCore>, Duration);
-    /// Set while a message is being encoded.
-    static ENCODING: ();
 }
 
 impl ActorsCore {
@@ -31,18 +27,9 @@ impl ActorsCore {
     }
 }
 
-/// Appends a message that may hold handles.
-#[inline]
-pub(super) fn encode_message<M: Serialize>(
-    message: &M,
-    buf: &mut BytesMut,
-) -> Result<(), FrameError> {
-    ENCODING.sync_scope((), || raw::encode(message, buf))
-}
-
 /// Fails outside of a message, where the `reference` could never be read again. The error says what to do `instead`.
 pub(crate) fn check_encoding<E: ser::Error>(reference: &str, instead: &str) -> Result<(), E> {
-    ENCODING.try_with(|_| ()).map_err(|_| {
+    raw::is_encoding_message().ok_or_else(|| {
         E::custom(format_args!("{reference} can only be in a message to an actor or an entity, or in its reply: {instead}"))
     })
 }

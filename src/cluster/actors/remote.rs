@@ -10,12 +10,12 @@ use atomr_core::actor::{
 use bytes::BytesMut;
 use serde::Serialize;
 
-use super::coding::encode_message;
 use super::{ActorsCore, REPLY, STOP, TERMINATED, UNWATCH, WATCH};
 use crate::error::{CallError, PeerError, SendError};
 use crate::messaging::mailbox::{Trace, Undeliverable};
 use crate::messaging::sink::{Obstacle, Undelivered};
 use crate::node_state::NodeState;
+use crate::payload::raw::encode_message;
 use crate::payload::scratch::Scratch;
 use crate::peer::Peer;
 use crate::transport::{WeakTransport, no_peer};

@@ -12,8 +12,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use tokio::time::Instant;
 
 use super::asker::Asker;
-use super::coding::{age_of_message, check_encoding, encode_message, is_decoding, receiver};
+use super::coding::{age_of_message, check_encoding, is_decoding, receiver};
 use super::{ActorsCore, NO_REPLY, REPLY, REPLY_PATH};
+use crate::payload::raw::encode_message;
 use crate::payload::scratch::Scratch;
 use crate::util::tasks::after;
 use crate::wire::address::Incarnation;
