@@ -33,6 +33,8 @@ async fn member() {
     let ca = DevCa::load(var("CERTS").unwrap()).unwrap().unwrap();
     let port = var("PORT").unwrap();
     let config = Config::builder("test").bind(format!("{ip}:{port}").parse().unwrap());
+    // What a stock kernel grants.
+    let config = config.socket_buffer(212_992);
     let node = ClusterTransport::bind(config.build().unwrap(), &ca.identity(&[ip]).unwrap());
     let system = ActorSystem::create("test", Default::default()).await.unwrap();
     let builder = Cluster::builder(&system, &node.unwrap()).lease(LEASE);

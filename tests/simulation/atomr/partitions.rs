@@ -58,6 +58,26 @@ fn seeds_on_the_smaller_side_wait() {
     });
 }
 
+#[test]
+fn seeds_of_fifty_members_wait_although_the_larger_side_loses_one() {
+    repeat("seeds_of_fifty_members", 1, async |seed| {
+        let mut world = World::new(seed, &[0, 1, 2]);
+        for host in 0..50 {
+            world.start_now(host, CLUSTER).await;
+        }
+        world.settle(secs(20)).await;
+        world.supervisor = Some(CLUSTER);
+        let (small, large) = (Vec::from_iter(0..20), Vec::from_iter(20..50));
+        world.set_partition(&small, &large, true);
+        world.run(secs(3)).await;
+        world.crash(49);
+        world.run(secs(57)).await;
+        assert_eq!(hosts_of_members(&world), large[..29]);
+        world.set_partition(&small, &large, false);
+        until_all_are_members(&mut world, 49, secs(30)).await;
+    });
+}
+
 /// The three are then most voters of the view that the first two remember. The third may or may not have learnt of the next one.
 #[test]
 fn seeds_wait_although_a_voter_changes_sides() {
