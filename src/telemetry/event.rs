@@ -233,6 +233,9 @@ pub enum Interruption {
     /// Their `start` was cancelled after the kind's `hook_timeout`.
     #[error("`start` was cancelled after the kind's `hook_timeout`")]
     StartTimedOut,
+    /// The function of `EntityKind::start_keys` has listed keys of more than 1024 bytes, which no entity can have.
+    #[error("a listed key is too long, so its entity can never start")]
+    KeyTooLong,
     /// Their member is leaving, and has cancelled their handlers after the kind's `hook_timeout`. They have not run `post_stop`.
     #[error("the member is leaving, and a handler was cancelled after the kind's `hook_timeout`")]
     HandlerTimedOut,

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::slot::Slot;
 use crate::node_state::NodeState;
 use crate::telemetry::event::{Event, Interruption};
 use crate::util::sync::Mutex;
@@ -30,9 +29,9 @@ impl Interruptions {
         Arc::new(Self { node: Arc::clone(node), state: Mutex::default() })
     }
 
-    pub(super) fn note(self: &Arc<Self>, slot: &Slot, cause: Interruption) {
+    pub(super) fn note(self: &Arc<Self>, kind: &str, cause: Interruption) {
         let mut state = self.state.lock();
-        *state.unreported.entry((slot.kind_name().into(), cause)).or_default() += 1;
+        *state.unreported.entry((kind.into(), cause)).or_default() += 1;
         if !std::mem::replace(&mut state.has_task, true) {
             self.node.runtime.spawn(Arc::clone(self).keep_reporting());
         }

@@ -172,7 +172,7 @@ impl Life<'_> {
                 started = region.host.hook_timer.run(kind.hook_timeout, start) => match started {
                     Some(started) => started.map(Some).map_err(|error| NotStarted::failed(&error)),
                     None => {
-                        region.host.interruptions.note(slot, Interruption::StartTimedOut);
+                        region.host.interruptions.note(slot.kind_name(), Interruption::StartTimedOut);
                         Err(NotStarted::timed_out(kind.hook_timeout))
                     }
                 },
@@ -213,7 +213,7 @@ impl Life<'_> {
         let end = end.unwrap_or(End::Interrupted(Interruption::PostStopPanicked));
         Caller::end_step();
         if let End::Interrupted(cause) = end {
-            region.host.interruptions.note(slot, cause);
+            region.host.interruptions.note(slot.kind_name(), cause);
         }
         let is_cut_short = matches!(end, End::Interrupted(_) | End::Aborted);
         if !is_cut_short || !region.host.is_ending(region) {

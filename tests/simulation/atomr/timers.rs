@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use atomr_core::prelude::{Actor, ActorSystem, Context, Props, async_trait};
 use cluster_quic::atomr::{Cluster, EntityError, EntityKind};
+use cluster_quic::observability::Interruption;
 use cluster_quic::{ClusterTransport, Config, InProcessNetwork};
 use tokio::time::{Instant, sleep};
 
-use super::puppets::{Hooks, MS, Op, formed, keys, only_on, ping};
+use super::puppets::{Hooks, MS, Op, formed, interrupted, keys, only_on, ping};
 use super::secs;
 use super::world::{CLUSTER, World};
 
@@ -221,7 +222,7 @@ async fn listing_and_listed_starts_that_fail_are_repeated() {
                 0 => Err("the store is down".into()),
                 1 => panic!("as the test has asked"),
                 2 => std::future::pending().await,
-                _ => Ok(vec!["k".repeat(2000), "k".into()]),
+                _ => Ok(vec!["k".into()]),
             }
         }
     });
@@ -235,6 +236,18 @@ async fn listing_and_listed_starts_that_fail_are_repeated() {
     hooks.declare(&world, &[0], kind);
     sleep(secs(85)).await;
     assert_eq!(starts.load(Relaxed), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn listed_key_that_is_too_long_is_reported_and_holds_up_no_other() {
+    let world = formed(1).await;
+    let mut events = world[0].node.events();
+    let stored = BTreeSet::from([1025, 1024].map(|len| "k".repeat(len)));
+    let (hooks, running) = kept_alive();
+    hooks.declare(&world, &[0], listing(&Arc::new(stored.into())));
+    sleep(secs(5)).await;
+    assert_eq!(live(&running), 1);
+    assert_eq!(interrupted(&mut events, Interruption::KeyTooLong), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -71,7 +71,7 @@ impl HostState {
         for slot in sorted(self.slots.values().filter(|slot| all || !self.placement.owns(slot.key)))
         {
             if let Some(cause) = abort.filter(|_| slot.has_state()) {
-                region.host.interruptions.note(slot, cause);
+                region.host.interruptions.note(slot.kind_name(), cause);
             }
             let is_running = slot.give_order(if all { Order::Abort } else { Order::Move });
             send_back(region, &slot.path, slot.take_all(), None);

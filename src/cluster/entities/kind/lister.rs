@@ -16,6 +16,7 @@ use crate::cluster::entities::entity::KeyList;
 use crate::cluster::entities::naming;
 use crate::cluster::entities::placement::Key;
 use crate::cluster::entities::serving::text_of;
+use crate::telemetry::event::Interruption;
 use crate::util::backoff::jittered;
 use crate::util::text::{MAX_ERROR_BYTES, escape_truncated};
 
@@ -90,10 +91,7 @@ impl Lister {
             match naming::path(&kind.name, &key) {
                 Ok(path) if region.host.want(region, kind, &path, Key::new(&kind.name, &path)) => {}
                 Ok(_) => without_memory += 1,
-                Err(error) if region.node.may_log(std::time::Instant::now()) => {
-                    tracing::error!(kind = &*kind.name, %error, "a listed key can never start");
-                }
-                Err(_) => {}
+                Err(_) => region.host.interruptions.note(&kind.name, Interruption::KeyTooLong),
             }
         }
         match without_memory {
