@@ -11,6 +11,7 @@ use crate::handlers::set_token;
 use crate::journal::Entry;
 use crate::member::Context;
 use crate::schedule::Fault;
+use crate::workload::entities::ask_as_client;
 
 pub(crate) const LASTS: Duration = Duration::from_secs(3);
 
@@ -75,7 +76,7 @@ fn is_late(error: &MethodError) -> bool {
     matches!(error, MethodError::Call { error: CallError::DeadlinePassed | CallError::Expired, .. })
 }
 
-/// Each client makes one call, and shuts down.
+/// Each client makes one call, and shuts down. In an actor cluster the first also asks an entity.
 async fn clients(
     cx: &Context,
     to: usize,
@@ -87,11 +88,16 @@ async fn clients(
         let node = client(n);
         set_token(&node, cx.id());
         let call = WORK.call(&node, &cx.addresses[to], &());
+        let entity =
+            (n == 0 && cx.life.lease.is_some()).then(|| (cx.addresses[to].clone(), cx.id()));
         visits.spawn(async move {
-            let result = call.await;
+            let mut result = call.await.map_err(|error| error.to_string());
+            if let Some((seed, id)) = entity {
+                result = result.and(ask_as_client(&node, &seed, id).await);
+            }
             node.shutdown(LASTS).await;
             result
         });
     }
-    Ok(visits.join_all().await.into_iter().collect::<Result<(), _>>()?)
+    visits.join_all().await.into_iter().collect()
 }

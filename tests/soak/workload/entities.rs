@@ -4,7 +4,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_quic::atomr::{Cluster, Entities, Entity, EntityKind, Instance, ReplyTo};
+use cluster_quic::atomr::{
+    Cluster, ClusterClient, Entities, Entity, EntityKind, Instance, ReplyTo,
+};
+use cluster_quic::{Address, CallError, ClusterTransport};
 use futures_util::future::join_all;
 
 use super::Worker;
@@ -22,6 +25,8 @@ const TIMEOUT: Duration = Duration::from_secs(29);
 
 /// The key that runs without a message.
 const LISTED: &str = "0";
+
+const KIND: &str = "account";
 
 /// The reply is the id and the fencing number. `None` is from a timer.
 pub(crate) type Message = Option<(u64, ReplyTo<(u64, u64)>)>;
@@ -53,7 +58,7 @@ pub(crate) fn declare(cluster: &Cluster, cx: &Arc<Context>) -> Entities<Message>
         instance.tell_every(IDLE_TIMEOUT / 3, || None).unwrap();
         std::future::ready(Ok(Account { cx: Arc::clone(&cx), latest: HashMap::new() }))
     };
-    let kind = EntityKind::new("account").idle_timeout(IDLE_TIMEOUT);
+    let kind = EntityKind::new(KIND).idle_timeout(IDLE_TIMEOUT);
     cluster.entities(kind.start_keys(async || Ok(vec![LISTED.into()])), start).unwrap()
 }
 
@@ -75,5 +80,26 @@ pub(super) async fn ask(mut worker: Worker, accounts: Entities<Message>) {
             }
             cx.journal.write(Entry::EntityReplied);
         }
+    }
+}
+
+/// Makes `node` a client of the cluster, and asks an entity of its own with this `id`.
+pub(crate) async fn ask_as_client(
+    node: &ClusterTransport,
+    seed: &Address,
+    id: u64,
+) -> Result<(), String> {
+    let accounts = ClusterClient::connect(node, [seed]).unwrap().entities::<Message>(KIND).unwrap();
+    let account = accounts.get(format!("client-{id}")).unwrap();
+    match account.ask(|reply| Some((id, reply)), TIMEOUT).await {
+        Ok((replied, _)) if replied == id => Ok(()),
+        // A later fault may hit the owner.
+        Err(
+            CallError::Unreachable { .. }
+            | CallError::ConnectionLost(_)
+            | CallError::NotConnected(_)
+            | CallError::DeadlinePassed,
+        ) => Ok(()),
+        result => Err(format!("{account:?} replied {result:?} to a client")),
     }
 }
