@@ -86,8 +86,14 @@ impl<P: Payload> Client for ActorClient<P> {
         sent.map_err(|error| anyhow!("{error}"))
     }
 
-    async fn ask(&self) -> Result<()> {
-        self.echo.ask(|reply| Message::Echo(self.payload.clone(), reply), TIMEOUT).await?;
+    async fn ask(&self, target: Option<usize>) -> Result<()> {
+        let echo = |reply| Message::Echo(self.payload.clone(), reply);
+        let reply = match (&self.targets, target) {
+            (_, None) => self.echo.ask(echo, TIMEOUT),
+            (Targets::Actors(all), Some(target)) => all[target].ask(echo, TIMEOUT),
+            (Targets::Entities(all), Some(target)) => all[target].ask(echo, TIMEOUT),
+        };
+        reply.await?;
         Ok(())
     }
 

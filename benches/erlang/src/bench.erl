@@ -34,6 +34,8 @@ init(State) -> {ok, State}.
 
 handle_call({echo, Payload}, _, State) -> {reply, Payload, State};
 handle_call(counted, _, {Counted, _} = State) -> {reply, atomics:get(Counted, 1), State};
+handle_call({new_echoes, Count}, _, State) ->
+    {reply, [Echo || _ <- lists:seq(1, Count), {ok, Echo} <- [gen_server:start_link(?MODULE, none, [])]], State};
 handle_call(workers, _, {_, Workers} = State) -> {reply, Workers, State}.
 
 handle_cast(_, State) -> {noreply, State}.
@@ -50,24 +52,30 @@ measure({tells, Count, Senders}, Payload, Workers) ->
     tells(Count div 10, Senders, Payload, Workers),
     {tells(Count, Senders, Payload, Workers), nan};
 measure({asks, Askers, Ms}, Payload, _) ->
-    asks(Askers, Ms div 10, Payload),
-    {asks(Askers, Ms, Payload), nan};
+    measure_asks(lists:duplicate(Askers, ?ECHO), Ms, Payload);
+measure({separate_asks, Askers, TellsBefore, Ms}, Payload, Workers) ->
+    tells(TellsBefore, 1, Payload, Workers),
+    measure_asks(call({new_echoes, Askers}), Ms, Payload);
 measure({flood, Count}, Payload, Workers) ->
     tells(Count div 10, 1, Payload, Workers),
     Parent = self(),
     spawn_link(fun() -> Parent ! {flooded, tells(Count, 1, Payload, Workers)} end),
     ask_until_flooded(Payload, []).
 
-%% Runs Fun in so many processes, and returns the results.
-together(Processes, Fun) ->
+measure_asks(Echoes, Ms, Payload) ->
+    asks(Echoes, Ms div 10, Payload),
+    {asks(Echoes, Ms, Payload), nan}.
+
+%% Runs Fun in a process for each of the Arguments, and returns the results.
+together(Arguments, Fun) ->
     Parent = self(),
-    Pids = [spawn_link(fun() -> Parent ! {self(), Fun()} end) || _ <- lists:seq(1, Processes)],
+    Pids = [spawn_link(fun() -> Parent ! {self(), Fun(Argument)} end) || Argument <- Arguments],
     [receive {Pid, Result} -> Result end || Pid <- Pids].
 
 tells(Count, Senders, Payload, Workers) ->
     Goal = call(counted) + Count,
     {Micros, ok} = timer:tc(fun() ->
-        together(Senders, fun() -> send(Count div Senders, Payload, Workers) end),
+        together(lists:seq(1, Senders), fun(_) -> send(Count div Senders, Payload, Workers) end),
         wait_for(Goal)
     end),
     Count / Micros * 1.0e6.
@@ -83,14 +91,14 @@ wait_for(Goal) ->
         false -> ok
     end.
 
-asks(Askers, Ms, Payload) ->
+asks(Echoes, Ms, Payload) ->
     End = erlang:monotonic_time(millisecond) + Ms,
-    {Micros, Counts} = timer:tc(fun() -> together(Askers, fun() -> ask_until(End, Payload, 0) end) end),
+    {Micros, Counts} = timer:tc(fun() -> together(Echoes, fun(Echo) -> ask_until(End, Echo, Payload, 0) end) end),
     lists:sum(Counts) / Micros * 1.0e6.
 
-ask_until(End, Payload, Asked) ->
+ask_until(End, Echo, Payload, Asked) ->
     case erlang:monotonic_time(millisecond) < End of
-        true -> call({echo, Payload}), ask_until(End, Payload, Asked + 1);
+        true -> gen_server:call(Echo, {echo, Payload}, ?TIMEOUT_MS), ask_until(End, Echo, Payload, Asked + 1);
         false -> Asked
     end.
 

@@ -51,8 +51,8 @@ impl FromStr for Figures {
 /// Each message has its own copy of the payload.
 pub(crate) trait Client: Send + Sync + 'static {
     fn tell(&self, target: usize) -> impl Future<Output = Result<()>> + Send;
-    /// To an actor that gets no tells.
-    fn ask(&self) -> impl Future<Output = Result<()>> + Send;
+    /// Without a `target`, to an actor that gets no tells.
+    fn ask(&self, target: Option<usize>) -> impl Future<Output = Result<()>> + Send;
     /// Asks for the server's [`COUNTED`].
     fn counted(&self) -> impl Future<Output = Result<u64>> + Send;
 }
@@ -65,9 +65,11 @@ pub(crate) async fn measure(client: impl Client, load: &Load, time: Duration) ->
             tells(Arc::clone(&client), count / 10, senders, load.targets).await?;
             tells(client, count, senders, load.targets).await?
         }
-        Shape::Asks { askers } => {
-            asks(&client, askers, time / 10).await?;
-            asks(&client, askers, time).await?
+        Shape::Starts => tells(client, load.targets, 1, load.targets).await?,
+        Shape::Asks { askers } => asks(&client, &vec![None; askers], time).await?,
+        Shape::SeparateAsks { askers, tells_before } => {
+            tells(Arc::clone(&client), tells_before, 1, load.targets).await?;
+            asks(&client, &Vec::from_iter((0..askers).map(Some)), time).await?
         }
         Shape::AskBesideFlood { count } => {
             tells(Arc::clone(&client), count / 10, 1, 1).await?;
@@ -75,7 +77,7 @@ pub(crate) async fn measure(client: impl Client, load: &Load, time: Duration) ->
             let mut times_ms = Vec::new();
             while !flood.is_finished() {
                 let begun = Instant::now();
-                client.ask().await?;
+                client.ask(None).await?;
                 times_ms.push(begun.elapsed().as_secs_f64() * 1e3);
             }
             ask_p99_ms = percentile(&times_ms, 99.0);
@@ -113,12 +115,15 @@ async fn tells(
     Ok(count as f64 / begun.elapsed().as_secs_f64())
 }
 
-async fn asks(client: &Arc<impl Client>, askers: usize, time: Duration) -> Result<f64> {
-    let asker = |client: Arc<_>| {
+/// Each of the `targets` has an asker. They warm up for a tenth of the `time`.
+async fn asks(client: &Arc<impl Client>, targets: &[Option<usize>], time: Duration) -> Result<f64> {
+    let asker = |&target: &Option<usize>| {
+        let client = Arc::clone(client);
         move |_| {
             let client = Arc::clone(&client);
-            async move { Client::ask(&*client).await }
+            async move { client.ask(target).await }
         }
     };
-    call_rate(std::iter::repeat_n(Arc::clone(client), askers).map(asker), time).await
+    call_rate(targets.iter().map(asker), time / 10).await?;
+    call_rate(targets.iter().map(asker), time).await
 }

@@ -3,7 +3,8 @@
 //! Each round starts two new processes on 127.0.0.1, with default settings. The subjects take turns, and a table shows the medians.
 //!
 //! * **Tells**: the client sends a fixed number, after a tenth as many to warm up. The time ends when the receivers have counted all.
-//! * **Asks**: each asker sends a payload and gets it back, one after another.
+//! * **Asks**: each asker sends a payload and gets it back, one after another. In Erlang a `gen_server` replies.
+//! * **Starts**: each entity gets one tell, which starts it.
 //! * **Gossip**: beside each load on this library, the client gossips every 2 ms, and the server measures the delay.
 
 mod actors;
@@ -18,6 +19,7 @@ mod process;
 mod ractor;
 mod subject;
 mod typed;
+mod udp;
 
 use std::time::Duration;
 
@@ -35,8 +37,8 @@ use subject::Subject;
 const USAGE: &str = "\
 usage: benches/erlang/run [OPTION]... [LOAD] [SUBJECT]
 
-Loads: tells, asks, flood, wide; or a word of a row, such as 64KiB.
-Subjects: tell, when-ready, typed, erlang-tls, erlang-plain, ractor.";
+Loads: tells, asks, flood, wide, entities, million; or a word of a row, such as 64KiB.
+Subjects: tell, when-ready, typed, erlang-tls, erlang-plain, ractor, udp.";
 
 const ROUNDS: usize = 3;
 const ASKING_TIME: Duration = Duration::from_secs(2);
@@ -54,11 +56,15 @@ fn ratio(own: &[Figures], base: &[Figures], figure: Figure) -> String {
     if own.is_empty() || base.is_empty() {
         return String::new();
     }
-    format!("{:.2}", median_ratio(own, base, figure))
+    let ratios = own.iter().zip(base).map(|(own, base)| figure(own) / figure(base));
+    let least = ratios.clone().fold(f64::INFINITY, f64::min);
+    let most = ratios.fold(0.0, f64::max);
+    format!("{:.2} ({least:.2} to {most:.2})", median_ratio(own, base, figure))
 }
 
 async fn run_child(child: Child) -> Result<()> {
     match child.load.payload {
+        _ if child.subject == Subject::Udp => udp::run(&child).await,
         Kind::Bytes(len) if child.subject == Subject::Ractor => {
             ractor::run(&child, payload::bytes(len)).await
         }
@@ -121,7 +127,8 @@ fn main() -> Result<()> {
             row.push(cell(of(Subject::Tell), |it| it.gossip_p99_ms, number));
             table.push(row);
         }
-        report.table("Messages per second", "A ratio is the median of the rounds' ratios.", table);
+        let note = "A ratio is the median of the rounds' ratios, with the least and the greatest.";
+        report.table("Messages per second", note, table);
         Ok(())
     })
 }

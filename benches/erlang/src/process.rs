@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use cluster_quic::{DevCa, Identity};
 use tempfile::TempDir;
 
@@ -77,7 +77,11 @@ impl Folder {
             let shape = match load.shape {
                 Shape::Tells { count, senders } => format!("{{tells, {count}, {senders}}}"),
                 Shape::Asks { askers } => format!("{{asks, {askers}, {}}}", time.as_millis()),
+                Shape::SeparateAsks { askers, tells_before } => {
+                    format!("{{separate_asks, {askers}, {tells_before}, {}}}", time.as_millis())
+                }
                 Shape::AskBesideFlood { count } => format!("{{flood, {count}}}"),
+                Shape::Starts => bail!("Erlang has no entities"),
             };
             format!("client({shape}, {}, {})", load.payload.erlang_term(), load.has_sender)
         } else {

@@ -64,8 +64,9 @@ impl Client for RactorClient {
         self.targets[target].cast(Message::Data(self.payload.clone())).map_err(|e| anyhow!("{e}"))
     }
 
-    async fn ask(&self) -> Result<()> {
-        call!(self.echo, Message::Echo, self.payload.clone()).map(drop).map_err(|e| anyhow!("{e}"))
+    async fn ask(&self, target: Option<usize>) -> Result<()> {
+        let actor = target.map_or(&self.echo, |target| &self.targets[target]);
+        call!(actor, Message::Echo, self.payload.clone()).map(drop).map_err(|e| anyhow!("{e}"))
     }
 
     async fn counted(&self) -> Result<u64> {

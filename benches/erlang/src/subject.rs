@@ -11,16 +11,18 @@ pub(crate) enum Subject {
     ErlangTls,
     ErlangPlain,
     Ractor,
+    Udp,
 }
 
 impl Subject {
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::Tell,
         Self::WhenReady,
         Self::Typed,
         Self::ErlangTls,
         Self::ErlangPlain,
         Self::Ractor,
+        Self::Udp,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -31,16 +33,21 @@ impl Subject {
             Self::ErlangTls => "erlang-tls",
             Self::ErlangPlain => "erlang-plain",
             Self::Ractor => "ractor",
+            Self::Udp => "udp",
         }
     }
 
     pub(crate) fn supports(self, load: &Load) -> bool {
         match self {
+            // Erlang's processes are started before the load.
+            _ if matches!(load.shape, Shape::Starts) => self == Self::Tell,
             Self::WhenReady | Self::Ractor if load.has_sender => false,
-            Self::WhenReady => !matches!(load.shape, Shape::Asks { .. }),
-            Self::Typed => load.targets == 1,
+            Self::WhenReady => {
+                !matches!(load.shape, Shape::Asks { .. } | Shape::SeparateAsks { .. })
+            }
+            Self::Udp => matches!(load.shape, Shape::Asks { askers: 1 }),
             Self::Ractor => matches!(load.payload, Kind::Bytes(_)) && !load.are_entities,
-            Self::Tell | Self::ErlangTls | Self::ErlangPlain => true,
+            Self::Tell | Self::Typed | Self::ErlangTls | Self::ErlangPlain => true,
         }
     }
 }

@@ -28,7 +28,7 @@ impl<P: Payload> Client for TypedClient<P> {
         Ok(Self::DATA.tell_when_ready(&self.node, &self.server, &self.payload.clone()).await?)
     }
 
-    async fn ask(&self) -> Result<()> {
+    async fn ask(&self, _: Option<usize>) -> Result<()> {
         Self::ECHO.call(&self.node, &self.server, &self.payload.clone()).await?;
         Ok(())
     }
