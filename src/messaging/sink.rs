@@ -8,6 +8,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use crate::peer::PeerCore;
 use crate::peer::inbound::Taken;
@@ -68,6 +69,8 @@ pub struct Arrival<'a> {
     pub(crate) peer: &'a PeerCore,
     /// The tell is the next one of these.
     pub(crate) tells: &'a Taken,
+    /// The tell was on this node by then. A run of tells shares one reading of the clock.
+    pub(crate) time: Instant,
 }
 
 /// Why a sink has not handled a tell.

@@ -140,6 +140,11 @@ pub(crate) fn is_typed(payload: &[u8]) -> bool {
     matches!(magic(payload), Some(MAGIC | PACKED_MAGIC))
 }
 
+/// False only if `payload` [is not typed](is_typed). Decompresses nothing.
+pub(crate) fn may_be_typed(payload: &[u8]) -> bool {
+    is_zlib(payload) || is_typed(payload)
+}
+
 /// Like [`is_topic`], for a frame without its prefix. Decodes only frames with that manifest, because every tell comes by.
 #[inline]
 pub(crate) fn is_topic_frame(frame: &[u8]) -> bool {

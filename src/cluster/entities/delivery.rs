@@ -68,7 +68,7 @@ impl Delivery {
             owner: envelope.owner,
             ask: envelope.header.ask,
             arrival: number,
-            arrived: Instant::now(),
+            arrived: arrival.time,
             manifest,
             message: envelope.message.into(),
             bytes,

@@ -132,17 +132,19 @@ impl HandOver {
         self.pass.is_valid() && (self.passed == 0 || !matches!(self.scope, Scope::One(_)))
     }
 
-    /// Whether the present handler gets `frame`, which is the next one.
+    /// Whether the present handler gets `frame`, which is the next one. Most scopes need not `decode` it.
     #[inline]
-    fn is_in_scope(&self, frame: &[u8]) -> bool {
+    fn is_in_scope<'a>(
+        &self,
+        frame: &[u8],
+        decode: impl FnOnce() -> Option<RemoteTellRef<'a>>,
+    ) -> bool {
         self.pass.is_valid()
             && match &self.scope {
                 _ if self.passed == 0 => true,
                 Scope::One(_) => false,
                 Scope::Raw => !is_topic_frame(frame),
-                Scope::While(same) => {
-                    TellDecoder::default().decode(frame).is_ok_and(|tell| same(&tell))
-                }
+                Scope::While(same) => decode().is_some_and(|tell| same(&tell)),
             }
     }
 
@@ -169,7 +171,10 @@ impl HandOver {
         if !self.may_continue() {
             return None;
         }
-        let frame = self.next_frame().filter(|frame| self.is_in_scope(frame))?;
+        let frame = self.next_frame()?;
+        if !self.is_in_scope(&frame, || TellDecoder::default().decode(&frame).ok()) {
+            return None;
+        }
         self.prepare_sender();
         let len = PREFIX + frame.len();
         let tell = Received::new(self.sender(), frame)?;
@@ -297,13 +302,14 @@ impl HandOver {
         let more = catch_unwind(AssertUnwindSafe(|| {
             for _ in 0..FEW {
                 let Some(frame) = next_frame(&mut &piece[self.at..]) else { return Then::GoOn };
-                if self.from.core.inbound.is_over() || !self.is_in_scope(frame) {
+                let Ok(tell) = decoder.decode(frame) else { return Then::Stop };
+                if self.from.core.inbound.is_over() || !self.is_in_scope(frame, || Some(tell)) {
                     return Then::Stop;
                 }
-                let Ok(tell) = decoder.decode(frame) else { return Then::Stop };
                 self.len = PREFIX + frame.len();
                 self.at += self.len;
-                let arrival = Arrival { peer: &self.from.core, tells: &self.taken };
+                let arrival =
+                    Arrival { peer: &self.from.core, tells: &self.taken, time: self.begun };
                 match sink.deliver_or_return(arrival, tell) {
                     Ok(()) => {
                         self.taken.handled(std::mem::take(&mut self.len));

@@ -1,6 +1,7 @@
 //! Routes tells to their handlers by their target path.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::SetOnce;
@@ -15,7 +16,7 @@ use crate::peer::pipeline::table::{Entry, Registration, RequestKind, Slot, Table
 use crate::peer::pipeline::{PANICKED, Pipeline};
 use crate::util::tasks::{BoxFuture, catch_panic};
 use crate::wire::frame::RemoteTellRef;
-use crate::wire::typed::{is_topic, is_typed};
+use crate::wire::typed::{is_topic, is_typed, may_be_typed};
 
 /// For so long after `on_tell` or the first route, a tell without a handler waits, because other modules may still be starting. Later
 /// it fails, or it would block the other routes of its lane for ever.
@@ -26,6 +27,8 @@ pub(crate) struct Routes {
     pub(super) pipeline: Arc<Pipeline>,
     /// By the prefix of the target path, or by the name of a topic.
     routes: Table<Handler>,
+    /// Whether any route so far was no topic.
+    has_had_prefix: AtomicBool,
     /// For the raw tells that have no route.
     rest: Slot<Entry<Handler>>,
     /// When the first route was set, and the first handler for the rest.
@@ -34,12 +37,15 @@ pub(crate) struct Routes {
 
 impl Routes {
     pub(crate) fn new(pipeline: &Arc<Pipeline>) -> Arc<Self> {
-        let (routes, rest, since) = Default::default();
-        Arc::new(Self { pipeline: Arc::clone(pipeline), routes, rest, since })
+        let (routes, has_had_prefix, rest, since) = Default::default();
+        Arc::new(Self { pipeline: Arc::clone(pipeline), routes, has_had_prefix, rest, since })
     }
 
     /// Sets the handler for a prefix, or else for the rest.
     pub(crate) fn set(&self, prefix: Option<&str>, handler: Handler) -> Result<(), HandlerExists> {
+        if prefix.is_some() && handler.topic.is_none() {
+            self.has_had_prefix.store(true, Ordering::SeqCst);
+        }
         let cancellable = handler.cancellable;
         let entry = Entry { cancellable, ..Entry::new(RequestKind::Tell, prefix, handler) };
         match prefix {
@@ -122,14 +128,7 @@ impl Routes {
 
     /// Passes on the tells that follow each other to one handler.
     async fn take_run(self: &Arc<Self>, entry: Arc<Entry<Handler>>, held: &mut Option<HandOver>) {
-        let scope = if entry.registration.name().is_none() && self.routes.is_empty() {
-            Scope::Raw
-        } else {
-            let (routes, entry) = (Arc::clone(self), Arc::clone(&entry));
-            Scope::While(Box::new(move |tell| {
-                routes.lookup(tell).is_some_and(|next| Arc::ptr_eq(&next, &entry))
-            }))
-        };
+        let scope = self.scope_of(&entry);
         let Some(tells) = held else { return };
         tells.limit_to(scope);
         let panicked = catch_panic(|| entry.handler.take(held)).await.is_none();
@@ -138,6 +137,21 @@ impl Routes {
             tells.interrupted(entry.handler.explain(PANICKED));
         }
         self.pipeline.stats.count(entry.registration.name(), tells.passed, &tells.failures);
+    }
+
+    /// Recognizes the further tells that go to `entry`, with as few lookups as it can.
+    fn scope_of(self: &Arc<Self>, entry: &Arc<Entry<Handler>>) -> Scope {
+        let is_rest = entry.registration.name().is_none();
+        if is_rest && self.routes.is_empty() {
+            return Scope::Raw;
+        }
+        // Topics take only typed payloads from the rest, and an actor's message is none.
+        let takes_untyped = is_rest && !self.has_had_prefix.load(Ordering::SeqCst);
+        let (routes, entry) = (Arc::clone(self), Arc::clone(entry));
+        Scope::While(Box::new(move |tell| {
+            (takes_untyped && !may_be_typed(tell.payload))
+                || routes.lookup(tell).is_some_and(|next| Arc::ptr_eq(&next, &entry))
+        }))
     }
 
     /// Returns the next tell to its sender, or waits a moment if its handler may still be set.
