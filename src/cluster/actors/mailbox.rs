@@ -21,6 +21,7 @@ use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use atomr_core::actor::ActorRef;
+use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, watch};
 use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
@@ -62,6 +63,8 @@ struct Queue {
     in_doubt: usize,
     /// Whether a local sender has waited in vain since the last message was settled.
     is_stalled: bool,
+    /// Whether somebody waits for the next message to be settled.
+    is_awaited: bool,
     task: Option<ActorTask>,
     /// Whether atomr has closed its queue. `None` after the actor's task has ended, because tokens in that queue must not keep it alive.
     has_stopped: Option<Box<dyn Fn() -> bool + Send>>,
@@ -115,6 +118,7 @@ impl Mailbox {
                 handlers_begun: 0,
                 in_doubt: 0,
                 is_stalled: false,
+                is_awaited: false,
                 task: None,
                 has_stopped: Some(Box::new(move || actor.is_terminated())),
             }),
@@ -166,7 +170,7 @@ impl Mailbox {
         let window = local_window(&self.node);
         let is_actor = || self.node.actor_tasks.has_caller();
         loop {
-            let settled = self.settled.notified();
+            let settled = self.shrunk();
             {
                 let queue = self.queue.lock();
                 let may_overfill = queue.is_stalled && !self.node.memory.is_under_pressure();
@@ -322,8 +326,11 @@ impl Mailbox {
             queue.entries.shrink_to(2 * queue.entries.len());
         }
         queue.is_stalled = false;
+        let is_awaited = std::mem::take(&mut queue.is_awaited);
         drop(locked);
-        self.settled.notify_waiters();
+        if is_awaited {
+            self.settled.notify_waiters();
+        }
 
         // Without the lock, because this may run the application's hook.
         for (message, cause) in lost {
@@ -337,8 +344,8 @@ impl Mailbox {
 impl Queue {
     /// The number of the entry whose token has a clone. It is the first, unless earlier ones have panicked.
     fn cloned_token(&self) -> Option<u64> {
-        let mut candidates = self.entries.iter().take(self.in_doubt + 1);
-        let index = candidates.rposition(|entry| entry.token.strong_count() > 1)?;
+        let candidates = 0..self.entries.len().min(self.in_doubt + 1);
+        let index = candidates.rev().find(|index| self.entries[*index].token.strong_count() > 1)?;
         Some(self.first + index as u64)
     }
 
@@ -380,8 +387,10 @@ impl Backlog for Mailbox {
         self.queue.lock().bytes
     }
 
-    fn shrunk(&self) -> &Notify {
-        &self.settled
+    fn shrunk(&self) -> Notified<'_> {
+        let settled = self.settled.notified();
+        self.queue.lock().is_awaited = true;
+        settled
     }
 }
 

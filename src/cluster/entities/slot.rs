@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
 use tokio::time::Instant;
 
 use self::triggers::Triggers;
@@ -28,7 +29,7 @@ pub(super) struct Slot {
     /// Whether the latest instance has exempted itself from idleness. Changed only under the lock of the `state`.
     is_kept_alive: AtomicBool,
     state: Mutex<SlotState>,
-    /// Has a permit for the entity's task after a message or an order has come.
+    /// Has a permit for the entity's task after an order has come, or a message that it may be waiting for.
     wake: Notify,
     /// Notified after an order has come, an instance has ended, or the slot has closed.
     ordered: Notify,
@@ -40,6 +41,8 @@ pub(super) struct Slot {
 struct SlotState {
     mailbox: VecDeque<Delivery>,
     bytes: usize,
+    /// Whether somebody waits for the next message to leave the mailbox.
+    is_awaited: bool,
     /// The fencing number of the instance that is running, and what that is to do.
     instance: Option<(u64, Order)>,
     /// Whether its `start` has returned.
@@ -105,9 +108,13 @@ impl Slot {
         self.counters.waiting.add(1);
         state.bytes += delivery.bytes;
         state.is_awaited_by_start |= delivery.is_from_start();
+        // The task empties its mailbox before it waits for a message.
+        let may_be_waiting = state.mailbox.is_empty() || delivery.is_from_start();
         state.mailbox.push_back(delivery);
         drop(state);
-        self.wake.notify_one();
+        if may_be_waiting {
+            self.wake.notify_one();
+        }
     }
 
     pub(super) fn take_all(&self) -> VecDeque<Delivery> {
@@ -135,8 +142,11 @@ impl Slot {
         self.counters.waiting.subtract(1);
         state.bytes -= delivery.bytes;
         state.idle_since = None;
+        let is_awaited = std::mem::take(&mut state.is_awaited);
         drop(state);
-        self.taken.notify_waiters();
+        if is_awaited {
+            self.taken.notify_waiters();
+        }
         Some(Next::Message(delivery))
     }
 
@@ -324,7 +334,9 @@ impl Backlog for Slot {
         self.state.lock().bytes
     }
 
-    fn shrunk(&self) -> &Notify {
-        &self.taken
+    fn shrunk(&self) -> Notified<'_> {
+        let taken = self.taken.notified();
+        self.state.lock().is_awaited = true;
+        taken
     }
 }

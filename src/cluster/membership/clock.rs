@@ -37,7 +37,12 @@ impl Clock {
     pub(super) fn now(&self) -> Duration {
         let suspended = (self.read_suspended)().saturating_sub(self.suspended_before);
         let steps = suspended.as_millis() as u64 / STEP_MILLIS;
-        let steps = self.suspended_steps.fetch_max(steps, Ordering::Relaxed).max(steps);
+        // Each handler of an entity reads this clock, so the usual case must not write to memory that all cores share.
+        let known = self.suspended_steps.load(Ordering::Relaxed);
+        if steps > known {
+            self.suspended_steps.fetch_max(steps, Ordering::Relaxed);
+        }
+        let steps = steps.max(known);
         ORIGIN + self.started.elapsed() + Duration::from_millis(steps * STEP_MILLIS)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
 
 use crate::messaging::sink::{Arrival, Obstacle, Undelivered};
 use crate::node_state::memory::{Holder, SMALL_MESSAGE};
@@ -17,8 +17,8 @@ pub(crate) trait Backlog: Send + Sync + 'static {
     /// The sum of their [`bytes_in_mailbox`].
     fn bytes(&self) -> usize;
 
-    /// Notified when messages have left.
-    fn shrunk(&self) -> &Notify;
+    /// Completes when messages have left after this call. A mailbox that nobody waits for notifies nobody, which would take a lock.
+    fn shrunk(&self) -> Notified<'_>;
 }
 
 /// What `tell` takes of its sender's window, and of its receiver's memory.
@@ -50,7 +50,7 @@ impl<'a> Arrival<'a> {
         let holder = Arc::clone(holder);
         let mailbox = Arc::clone(mailbox);
         Err(Undelivered(Obstacle::NotYet(Box::pin(async move {
-            let shrunk = mailbox.shrunk().notified();
+            let shrunk = mailbox.shrunk();
             let attempt = || has_memory(bytes, &holder, &*mailbox).then_some(());
             tokio::select! {
                 biased;
