@@ -17,7 +17,7 @@
 //! A [`Group`](group::Group) sends a request to any member of a cluster, to all of them, to a quorum or to the owners of a key.
 //!
 //! Queues are bounded in bytes. When a lane is full, `tell` fails with [`SendError::Full`], and `tell_when_ready` applies
-//! backpressure.
+//! backpressure. The exception is the `tell` or `ask` of an actor or an entity, which can neither wait nor fail, so its queue has no limit.
 //!
 //! A *peer* is another node. An *association* is a connection that has completed the application handshake. An
 //! *incarnation* identifies one run of a node.

@@ -33,6 +33,7 @@ pub mod tutorial {}
 /// [networking]: crate::manual#further-pages
 /// [overload]: crate::manual#further-pages
 /// [partitions]: crate::manual#further-pages
+/// [secret]: crate::ClusterSecret
 /// [settings]: crate::ConfigBuilder
 /// [troubleshooting]: crate::manual#further-pages
 /// [tutorial]: crate::manual::tutorial
@@ -43,11 +44,13 @@ pub mod guide {}
 /// One actor for each key, and one for the whole cluster.
 ///
 /// [dead letters]: crate::ClusterTransport::on_dead_letter
+/// [guarantees]: crate::manual#further-pages
 /// [lease]: crate::atomr::ClusterBuilder::lease
 /// [member]: crate::atomr::Cluster
 /// [memory]: crate::ConfigBuilder::total_memory
 /// [observability]: crate::manual#further-pages
 /// [secret]: crate::ClusterSecret
+/// [speed]: crate::manual#further-pages
 /// [testing]: crate::manual#further-pages
 /// [tool]: crate::manual#further-pages
 ///

@@ -216,7 +216,7 @@ impl ConfigBuilder {
     /// How many calls to one peer may be in flight at a time, and also how many calls from that peer. Further calls
     /// wait, and are shed if they can no longer finish before their deadline.
     ///
-    /// The default is 65 536, but a method is held to 256 calls while they overload the peer.
+    /// The default is 65 536, but a caller limits a method to 256 calls in flight while they overload the peer.
     ///
     /// Raft and the nested calls that handlers make have small reserves of permits beyond this limit. If the limit is at least
     /// 32, there are also `max_calls` spare permits. A method borrows from those when calls of other methods hold all regular

@@ -134,8 +134,8 @@ impl ClusterBuilder {
     /// Starts to join the cluster of `seeds`, and returns at once. [`Cluster::joined`] waits for the result. Each seed is
     /// `host:port` or a full address, and its DNS name may have many records. Give all nodes the same seeds, themselves included.
     ///
-    /// If no cluster shows itself for 5 s, the seeds found one. That takes a majority of them, unless all others are known not to
-    /// run. Until then the node waits. [`Cluster::found`] founds one by hand. On an in-process network without a member, the seeds do not
+    /// If no seed answers as a member within 5 s, the seeds found a new cluster. That takes a majority of them, unless all others are known
+    /// not to run. Until then the node waits. [`Cluster::found`] founds one by hand. On an in-process network without a member, the seeds do not
     /// wait those 5 s.
     ///
     /// A member that is removed while it is cut off leaves a small file for the next process at its address. That one joins any cluster
