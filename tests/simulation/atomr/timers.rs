@@ -128,8 +128,11 @@ async fn instance_that_is_kept_alive_outlasts_idleness_and_a_panic_until_it_revo
     ping(&entity, secs(5)).await.unwrap();
     running.lock().unwrap().clear();
     entity.tell(Op::Panic);
-    sleep(secs(300)).await;
+    sleep(secs(1)).await;
     assert_eq!(live(&running), 1);
+    assert_eq!(entity.ask(Op::Count, secs(1)).await, Ok(0));
+    sleep(secs(300)).await;
+    assert_eq!(entity.ask(Op::Count, secs(1)).await, Ok(1), "it is another instance");
     entity.tell(Op::KeepAlive(false));
     sleep(secs(121)).await;
     assert_eq!(live(&running), 0);
