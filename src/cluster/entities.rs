@@ -42,6 +42,7 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use futures_util::future::{join, join_all};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -50,8 +51,9 @@ pub use self::entity::Instance;
 pub use self::entity::{Entity, EntityKind, StartFailure};
 use self::host::Host;
 use self::kind::Kind;
+pub(super) use self::link::stays_unreachable;
 pub use self::naming::EntityError;
-use self::placement::{Key, KindId, Placement, ProcessId};
+use self::placement::{Key, KindId, Participant, Placement, ProcessId};
 pub use self::reference::{Entities, EntityRef};
 use self::router::Router;
 pub use self::slot::triggers::Trigger;
@@ -337,18 +339,9 @@ impl Region {
         host.close();
         router.changed.notify_waiters();
         host.until(|| host.is_empty()).await;
-        let is_flushed = || {
-            let placement = host.placement();
-            let mut awaited = placement.others().filter(|member| host.awaits(member.process));
-            !placement.is_leaving() || !awaited.any(|member| self.is_reachable(&member.address))
-        };
-        let all_flushed = async {
-            host.until(is_flushed).await;
-            if host.placement().is_leaving() {
-                clients_flushed.await;
-            }
-        };
-        let _ = timeout(patience, all_flushed).await;
+        if host.placement().is_leaving() {
+            let _ = timeout(patience, join(self.members_flushed(), clients_flushed)).await;
+        }
         // Only a member can follow an entity that returns a message. A shutdown has a deadline of its own.
         let mut settled = pin!(router.settled());
         if timeout(patience, &mut settled).await.is_err() && !self.node.is_running() {
@@ -356,7 +349,37 @@ impl Region {
         }
     }
 
-    fn is_reachable(&self, member: &Address) -> bool {
-        self.actors.transport.peer_or_self(member).is_ok_and(|peer| link::is_reachable(&peer))
+    /// Waits until each other member has settled its messages to this one, which is leaving, or stays unreachable.
+    async fn members_flushed(&self) {
+        let host = &self.host;
+        let is_awaited = |member: ProcessId| {
+            let placement = host.placement();
+            placement.is_leaving()
+                && placement.others().any(|other| other.process == member)
+                && host.awaits(member)
+        };
+        // Returns the member if it has given up on it.
+        let flushed = async |member: Participant| {
+            if let Ok(peer) = self.actors.transport.peer_or_self(&member.address) {
+                tokio::select! {
+                    biased;
+                    () = host.until(|| !is_awaited(member.process)) => return None,
+                    () = stays_unreachable(&peer) => {}
+                }
+            }
+            Some(member.process)
+        };
+        let mut given_up = BTreeSet::new();
+        // In a later epoch, a member that was done is awaited again.
+        loop {
+            let is_left =
+                |it: &&Participant| !given_up.contains(&it.process) && is_awaited(it.process);
+            let awaited = Vec::from_iter(host.placement().others().filter(is_left).cloned());
+            if awaited.is_empty() {
+                return;
+            }
+            given_up
+                .extend(join_all(awaited.into_iter().map(&flushed)).await.into_iter().flatten());
+        }
     }
 }

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use crate::cluster::directory::{DIRECTORY, Directory, Request};
 use crate::cluster::entities::placement::{Placement, ProcessId};
+use crate::cluster::entities::stays_unreachable;
 use crate::error::HandlerExists;
 use crate::node_state::NodeState;
 use crate::peer::Peer;
@@ -97,7 +98,7 @@ impl Subscribers {
         self.state.send_replace(State::Member(Directory::of(placement, incarnations)));
     }
 
-    /// Waits until each client has released this member, or is unreachable.
+    /// Waits until each client has released this member, or stays unreachable.
     pub(super) async fn flushed(self: Arc<Self>) {
         let open = Vec::from_iter(self.open.lock().values().cloned());
         let flushed = async |Subscriber { peer, ended }| {
@@ -105,7 +106,7 @@ impl Subscribers {
             tokio::select! {
                 biased;
                 () = ended.closed() => {}
-                _ = peer.wait_for_presence(|presence| presence.why_unreachable) => {}
+                () = stays_unreachable(&peer) => {}
             }
         };
         join_all(open.into_iter().map(flushed)).await;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use cluster_quic::atomr::{ClusterClient, Entities};
-use cluster_quic::{CallError, ClusterTransport, Config};
+use cluster_quic::simulation::{Link, Simulation};
+use cluster_quic::{Address, CallError, ClusterTransport, Config};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -59,22 +60,43 @@ fn client_loses_nothing_while_members_join_leave_and_shut_down() {
     });
 }
 
-#[tokio::test(start_paused = true)]
-async fn leaver_waits_for_a_client_whose_messages_are_still_on_a_slow_link() {
-    let (world, _) = bank(1, 3).await;
-    let (node, client) = client(&world, 0);
-    let accounts = client.entities("account").unwrap();
-    flood(&accounts, secs(1)).await;
-    let link = cluster_quic::simulation::Link::new().rate(100_000);
-    world.simulation.set_link(node.address(), &address(2), link);
-    for n in 0..3000 {
-        accounts.get((n % 30).to_string()).unwrap().tell(Job::new(CLIENTS, Duration::ZERO));
-    }
-    world[2].cluster().leave().await.unwrap();
-    world.simulation.crash(&address(2));
-    sleep(secs(5)).await;
-    assert_eq!(count_lost(), 0);
-    accounts::check(&world);
+/// A client or a member sends a burst of tells behind a `fault`, while their owner leaves and exits.
+fn assert_leaver_waits(tells: usize, fault: fn(&Simulation, &Address)) {
+    repeat("leaver_waits", 2, async |seed| {
+        let is_member = seed % 2 == 1;
+        let (world, of_members) = bank(seed, 3).await;
+        let (node, client) = client(&world, 0);
+        let (sender, node, accounts) = match is_member {
+            true => (1, &world[1].node, of_members[1].clone()),
+            false => (CLIENTS, &node, client.entities("account").unwrap()),
+        };
+        let tell = |n: usize| {
+            accounts.get((n % 30).to_string()).unwrap().tell(Job::new(sender, Duration::ZERO));
+        };
+        (0..200).for_each(tell);
+        sleep(secs(1)).await;
+        fault(&world.simulation, node.address());
+        (0..tells).for_each(tell);
+        world[2].cluster().leave().await.unwrap();
+        world.simulation.crash(&address(2));
+        sleep(secs(5)).await;
+        assert_eq!(count_lost(), 0, "is_member: {is_member}");
+        accounts::check(&world);
+    });
+}
+
+/// The burst fills the link's queue, so the sender seems unreachable at first.
+#[test]
+fn leaver_waits_for_messages_that_are_still_on_a_slow_link() {
+    let slow_down = |simulation: &Simulation, sender: &Address| {
+        simulation.set_link(sender, &address(2), Link::new().rate(20_000));
+    };
+    assert_leaver_waits(3000, slow_down);
+}
+
+#[test]
+fn leaver_waits_for_a_sender_that_is_paused() {
+    assert_leaver_waits(30, |simulation, sender| simulation.pause(sender, 2900 * MS));
 }
 
 #[tokio::test(start_paused = true)]
