@@ -204,11 +204,11 @@ impl Cluster {
         let _ = self.commands.send(Command::Found);
     }
 
-    /// Stops the membership's task for `time`, as a suspend of the machine does.
+    /// Stops the membership's task for `time`, as a suspend of the machine does. Suspends that overlap do not add up.
     #[cfg(feature = "simulation")]
     #[doc(hidden)]
     pub fn suspend(&self, time: Duration) {
-        let _ = self.commands.send(Command::Suspend(time));
+        let _ = self.commands.send(Command::SuspendUntil(tokio::time::Instant::now() + time));
     }
 
     /// Waits until this node is no member any more, and says why. Stop the node's singletons then, and usually the process: if the

@@ -39,7 +39,7 @@ pub(super) enum Command {
     Down(ProcessId),
     /// Stops the task for this time.
     #[cfg(feature = "simulation")]
-    Suspend(std::time::Duration),
+    SuspendUntil(Instant),
 }
 
 pub(super) struct Driver {
@@ -143,7 +143,7 @@ impl Driver {
                         Some(Command::Found) => membership.order_founding(),
                         Some(Command::Down(member)) => membership.down(now(), member),
                         #[cfg(feature = "simulation")]
-                        Some(Command::Suspend(time)) => tokio::time::sleep(time).await,
+                        Some(Command::SuspendUntil(end)) => tokio::time::sleep_until(end).await,
                         // The last handle was dropped, and the node may end with it.
                         None => {
                             region.explain_end(&"this node has left the cluster, because its last `Cluster` handle was dropped");

@@ -224,6 +224,11 @@ impl Store {
         self.0.lock().unwrap().query_time = time;
     }
 
+    /// When it will have served all queries so far.
+    pub(super) fn idle_from(&self) -> Instant {
+        self.0.lock().unwrap().busy_until.unwrap_or_else(Instant::now)
+    }
+
     pub(super) fn queries(&self) -> usize {
         self.0.lock().unwrap().queries
     }

@@ -438,7 +438,9 @@ async fn run(seed: u64, recipe: Recipe) {
     });
     workload::stop_sending();
     accounts::stop_sending();
-    run.run_until(Instant::now() + founding + secs(60), schedule.spared).await;
+    // A store that was slow stays unavailable until it has served the queries of that time.
+    let last_fault = ledger(|ledger| ledger.store.idle_from()).max(Instant::now());
+    run.run_until(last_fault + founding + secs(60), schedule.spared).await;
     let (world, running) = (&run.world, run.world.running());
     assert!(world.agree(&running), "the members disagree\n{}", world.describe());
     let oldest = BTreeSet::from_iter(running.iter().map(|process| world[*process].oldest()));

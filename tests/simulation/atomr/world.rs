@@ -267,8 +267,7 @@ impl World {
     /// Stops the membership and the network of a process.
     pub(super) fn suspend(&mut self, process: usize, time: Duration) {
         let process = &mut self.processes[process];
-        let wakes = process.wakes.unwrap_or(self.begin).max(Instant::now()) + time;
-        process.wakes = Some(wakes + STEP);
+        process.wakes = process.wakes.max(Some(Instant::now() + time + STEP));
         process.cluster().suspend(time);
         self.simulation.pause(process.node.address(), time);
     }
