@@ -438,15 +438,16 @@ async fn run(seed: u64, recipe: Recipe) {
     });
     workload::stop_sending();
     accounts::stop_sending();
-    // A store that was slow stays unavailable until it has served the queries of that time.
-    let last_fault = ledger(|ledger| ledger.store.idle_from()).max(Instant::now());
-    run.run_until(last_fault + founding + secs(60), schedule.spared).await;
+    // A store that was slow stays unavailable until it has served the queries of that time. That excuses only the entities.
+    let store_is_back = ledger(|ledger| ledger.store.idle_from());
+    run.run_until(Instant::now() + founding + secs(60), schedule.spared).await;
     let (world, running) = (&run.world, run.world.running());
     assert!(world.agree(&running), "the members disagree\n{}", world.describe());
     let oldest = BTreeSet::from_iter(running.iter().map(|process| world[*process].oldest()));
     assert_eq!(oldest.len(), 1, "{}", world.describe());
     assert!(world[oldest.first().unwrap().unwrap()].cluster().is_oldest());
-    accounts::check_hot_account(world).await;
+    run.run_until(store_is_back + secs(60), schedule.spared).await;
+    accounts::check_hot_account(&run.world).await;
     workload::check(&mut run.world, schedule.spared).await;
     accounts::check(&run.world);
     accounts::check_all_are_served(&run.world).await;
