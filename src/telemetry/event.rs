@@ -213,7 +213,7 @@ pub enum Event {
         /// The carrier from now on.
         carrier: Carrier,
     },
-    /// Entities on this node were cut short. Unless that was in their `start`, what they had not saved is gone. Several are reported
+    /// Entities on this node were cut short, or can never start. If they had started, what they had not saved is gone. Several are reported
     /// together, at most once a second for each kind and cause.
     #[non_exhaustive]
     EntitiesInterrupted {

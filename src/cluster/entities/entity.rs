@@ -105,7 +105,8 @@ impl EntityKind {
     ///
     /// A member calls it whenever it may have got further keys: when it joins, and when another one has left or crashed. It then starts the
     /// listed keys that it owns. If `list` fails or exceeds the [`hook_timeout`](Self::hook_timeout), or a listed key cannot start, it warns and calls
-    /// `list` again, after 1 to 16 s. Only the members' memory limits the number of keys.
+    /// `list` again, after 1 to 16 s. Only the members' memory limits the number of keys. A key of more than 1024 bytes is reported as
+    /// [`KeyTooLong`](crate::observability::Interruption::KeyTooLong).
     ///
     /// A listed entity still stops when it is idle, unless it calls [`Instance::keep_alive`]. Each entity of such a kind starts again at once
     /// after a panic, because its handler may have stored that it must run.
