@@ -306,3 +306,19 @@ fn names_differ_at_any_byte() {
         }
     }
 }
+
+/// Texts of 64 bytes or more are checked with vector instructions.
+#[test]
+fn damaged_byte_anywhere_in_a_text_is_refused() {
+    for repeats in [1, 7, 40] {
+        let text = "Grüße, 世界".repeat(repeats);
+        let mut payload = BytesMut::new();
+        encode(&text, &mut payload).unwrap();
+        assert_eq!(decode(&payload), Ok(text.clone()));
+        for at in payload.len() - text.len()..payload.len() {
+            let mut damaged = payload.to_vec();
+            damaged[at] ^= 0x80;
+            assert!(decode::<String>(&damaged).is_err(), "byte {at} of {text}");
+        }
+    }
+}

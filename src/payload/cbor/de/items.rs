@@ -38,9 +38,10 @@ impl Integer {
     }
 }
 
+/// The standard library checks text beyond ASCII one character at a time, which takes longer than sending it.
 #[inline(always)]
 pub(super) fn utf8(text: &[u8]) -> Result<&str, Error> {
-    str::from_utf8(text).map_err(|_| malformed())
+    simdutf8::basic::from_utf8(text).map_err(|_| malformed())
 }
 
 impl<'de> Decoder<'de> {
