@@ -5,7 +5,8 @@ use std::fmt;
 use std::sync::{Arc, LazyLock, OnceLock, Weak};
 
 use atomr_core::actor::{
-    ActorPath, ActorRef, Address as AtomrAddress, RemoteRef, RemoteSystemMsg, SerializedMessage,
+    ActorPath, ActorRef, Address as AtomrAddress, PathElement, RemoteRef, RemoteSystemMsg,
+    SerializedMessage,
 };
 use bytes::BytesMut;
 use serde::Serialize;
@@ -224,8 +225,12 @@ pub(super) fn is_no_sender(path: &ActorPath) -> bool {
 
 /// The path of `actor` for another node: short if the actor is on this node, else with its address.
 fn path_for_others(actor: &ActorPath) -> String {
-    match actor.address.has_local_scope() {
-        true => actor.to_string_without_address(),
-        false => actor.to_string(),
+    if !actor.address.has_local_scope() {
+        return actor.to_string();
     }
+    // atomr's `to_string_without_address` grows its string several times.
+    let names = actor.elements.iter().map(PathElement::as_str);
+    let mut path = String::with_capacity(names.clone().map(|name| 1 + name.len()).sum());
+    names.for_each(|name| path.extend(["/", name]));
+    if path.is_empty() { "/".into() } else { path }
 }
