@@ -151,8 +151,7 @@ impl Hosting {
             );
             self.region.on_placement(placement);
         }
-        let until = membership.hosts_until();
-        if std::mem::replace(&mut *tenure.hosts_until.lock(), until) != until {
+        if tenure.hosts_until.set(membership.hosts_until()) {
             self.region.on_lease();
         }
         for (from, handover, is_request) in std::mem::take(&mut membership.handovers) {

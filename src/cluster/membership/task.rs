@@ -259,7 +259,7 @@ impl Driver {
     }
 
     fn publish(&mut self) {
-        *self.tenure.oldest_until.lock() = self.membership.oldest_until();
+        self.tenure.oldest_until.set(self.membership.oldest_until());
         let before = self.listing.clone();
         let changes = self.listing.update(self.tenure.clock.now(), &self.membership);
         *self.transport.node().cluster_stats.lock() = Some(self.stats());
