@@ -79,7 +79,7 @@ impl Router {
     /// In a fixed order, so that a simulation repeats.
     fn routes(&self) -> Vec<Arc<Route>> {
         let mut routes = Vec::from_iter(self.routes.lock().values().cloned());
-        routes.sort_by_key(|route| route.key.digest());
+        routes.sort_by_cached_key(|route| route.key.digest());
         routes
     }
 

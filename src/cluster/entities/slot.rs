@@ -110,6 +110,10 @@ impl Slot {
         state.is_awaited_by_start |= delivery.is_from_start();
         // The task empties its mailbox before it waits for a message.
         let may_be_waiting = state.mailbox.is_empty() || delivery.is_from_start();
+        if state.mailbox.capacity() == 0 {
+            // Most entities have one message at a time, and keep this memory while they are idle.
+            state.mailbox.reserve_exact(1);
+        }
         state.mailbox.push_back(delivery);
         drop(state);
         if may_be_waiting {

@@ -107,6 +107,6 @@ impl HostState {
 /// So that a simulation repeats.
 pub(super) fn sorted<'a>(slots: impl Iterator<Item = &'a Arc<Slot>>) -> Vec<&'a Arc<Slot>> {
     let mut slots = Vec::from_iter(slots);
-    slots.sort_by_key(|slot| slot.key.digest());
+    slots.sort_by_cached_key(|slot| slot.key.digest());
     slots
 }
