@@ -21,7 +21,7 @@ use super::serving::{End, text_of};
 use super::slot::{Order, Slot};
 use crate::node_state::memory::Charge;
 use crate::telemetry::event::Interruption;
-use crate::util::backoff::jittered;
+use crate::util::backoff::{doubled, jittered};
 use crate::util::logging::unfiltered_span;
 use crate::util::text::{MAX_ERROR_BYTES, escape_truncated};
 use crate::wire::mailbox::Return;
@@ -239,7 +239,7 @@ impl Life<'_> {
             }
         };
         let pause_after = |failures: u32| {
-            let mean = MAX_BACKOFF.min(MIN_BACKOFF * 2_u32.pow(failures - 1));
+            let mean = MAX_BACKOFF.min(doubled(MIN_BACKOFF, failures - 1));
             jittered(mean * 4 / 3, &mut region.node.random())
         };
         self.failures = MAX_COUNTED.min(self.failures + weight);

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{AssociationMachine, State};
 use crate::error::AssociationError;
-use crate::util::backoff::jittered;
+use crate::util::backoff::{doubled, jittered};
 
 /// The longest backoff while a call waits, unless `backoff_min` is longer.
 const AWAITED: Duration = Duration::from_secs(1);
@@ -42,8 +42,7 @@ impl AssociationMachine {
 
     /// Doubles the wait with each failure after the first, up to `backoff_max`.
     pub(super) fn doubled(&self, failures: u32) -> Duration {
-        let full = self.timing.backoff_min * (1 << failures.saturating_sub(1).min(16));
-        full.min(self.timing.backoff_max)
+        doubled(self.timing.backoff_min, failures.saturating_sub(1)).min(self.timing.backoff_max)
     }
 
     /// A random time between half of `full` and all of it, so that nodes do not all dial at the same moment.

@@ -27,6 +27,7 @@ use crate::connection::association::{Input, LinkId};
 use crate::connection::hello::{self, close_on_drop};
 use crate::error::AssociationError;
 use crate::telemetry::event::{Carrier, Event};
+use crate::util::backoff::doubled;
 
 /// The time until the first trial of UDP. Each trial doubles it, up to the maximum.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(15);
@@ -73,7 +74,7 @@ impl<B: Backend> Driver<B> {
             self.node.emit(Event::CarrierChanged { peer: self.peer.address.clone(), carrier });
         }
         let may_return = self.node.config.tcp == Tcp::Fallback && matches!(id, LinkId::Dialled(_));
-        let interval = TRIAL_INTERVAL.saturating_mul(2_u32.saturating_pow(watch.failed_returns));
+        let interval = doubled(TRIAL_INTERVAL, watch.failed_returns);
         watch.next_trial =
             (carrier == Carrier::Tcp && may_return).then(|| trial_after(now, interval));
         (watch.next, watch.trial, watch.counts) = (None, None, (0, 0));
