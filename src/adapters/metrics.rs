@@ -16,7 +16,7 @@
 //! # }
 //! ```
 //!
-//! `docs/observability.md`, in the package and the repository, has the table of all metrics. The labels are `peer`
+//! [The table](#all-metrics) lists all metrics. The labels are `peer`
 //! (an address), `lane` (for example `tell 3`), and `reason` or `state` (one of a few fixed words). Nodes without
 //! a valid certificate cannot create labels. A member can use many addresses in turn, so the number of `peer`
 //! labels is [limited](Options::max_peers).
@@ -43,6 +43,8 @@
 //! A series that combines several peers or lanes shows their sum, unless its kind in the table is "largest" or "smallest". A node's messages
 //! to itself are counted with its own address as the `peer`. Several nodes in one process each need their own [`Options::label`]. That holds
 //! even if they run one after another, because a counter never decreases.
+//!
+#![doc = include_str!("metrics/table.md")]
 
 mod facade;
 mod samples;
@@ -327,10 +329,8 @@ mod tests {
 
     #[test]
     fn the_documentation_has_the_same_table() {
-        let text = include_str!("../../docs/observability.md");
-        // The metrics' rows have five cells, those of the alarms three.
-        let is_row =
-            |line: &&str| line.starts_with("| `cluster_quic_") && line.matches('|').count() == 6;
+        let text = include_str!("metrics/table.md");
+        let is_row = |line: &&str| line.starts_with("| `cluster_quic_");
         let theirs: Vec<_> = text.lines().filter(is_row).collect();
         let ours: Vec<_> = table::ALL.iter().map(|metric| row(metric)).collect();
         assert_eq!(theirs, ours, "the table should be\n{}", ours.join("\n"));

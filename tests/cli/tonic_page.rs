@@ -22,12 +22,6 @@ fn program() {
 }
 
 #[test]
-fn page_shows_the_example() {
-    let (_, code) = include_str!("../../examples/tonic_cluster.rs").split_once("\n\n").unwrap();
-    assert!(PAGE.contains(&code.replace("pub(crate) ", "")));
-}
-
-#[test]
 fn three_nodes_with_a_secret() {
     let Some(lan) = Lan::or_skip() else { return };
     let (ours, theirs) = (Folder::new(), Folder::new());

@@ -1,4 +1,4 @@
-//! The table of all metrics. `docs/observability.md` has the same table, and a test compares them.
+//! The table of all metrics. `table.md` has the same table, and a test compares them.
 
 use metrics::Unit;
 
