@@ -276,7 +276,6 @@ pub mod options {
 /// |---|---|
 /// | a module handles the paths below a prefix | [`on_tell_at`](ClusterTransport::on_tell_at) |
 /// | the handler blocks its thread | [`on_tell_blocking`](ClusterTransport::on_tell_blocking) |
-/// | your own `select!` loop receives | [`tell_channel`](ClusterTransport::tell_channel) |
 /// | the handler never awaits, and needs the highest rate | [`on_tell_sink`](ClusterTransport::on_tell_sink) |
 /// | you are porting from `atomr-cluster` | [`start`](ClusterTransport::start) |
 ///
@@ -310,7 +309,7 @@ pub mod raw {
     pub use crate::messaging::sink::{
         Gossip, GossipInbox, RecordingSink, RemoteMessageSink, TellSink, gossip_inbox,
     };
-    pub use crate::messaging::tell::received::{Received, Tells};
+    pub use crate::messaging::tell::received::Received;
     pub use crate::peer::pipeline::intercept::Outcome;
     pub use crate::wire::address::SCHEME;
     pub use crate::wire::frame::{ClusterFrame, MAX_FRAME, RemoteTell, RemoteTellRef, Tell};

@@ -65,7 +65,7 @@ mod tests;
 pub mod upgrade;
 
 pub use crate::cluster::actors::{
-    ActorHandle, Ask, RemoteActors, ReplyTo, SelectionError, Watchable, remote_sender,
+    ActorHandle, Ask, RemoteActors, ReplyTo, SelectionError, Watchable,
 };
 pub use crate::cluster::client::ClusterClient;
 pub use crate::cluster::entities::{

@@ -90,7 +90,7 @@ impl Limits {
             received: incoming.count.load(Ordering::Relaxed),
             streams_opened: streams.opened.granted(),
             streams_accepted: streams.accepted.granted(),
-            under_way: self.calls_in_flight() + streams.opened.in_use() + streams.accepted.in_use(),
+            in_flight: self.calls_in_flight() + streams.opened.in_use() + streams.accepted.in_use(),
         }
     }
 

@@ -283,8 +283,10 @@ impl RemoteActors {
     /// The sender must have sent with `tell_from`, or the result is `None`. It must be [exposed](Self::spawn) on its node, or
     /// the reply is reported lost.
     pub fn sender<M: Serialize + Send + 'static>(&self, sender: &Sender) -> Option<ActorRef<M>> {
-        if let Some(actor) = remote_sender(sender) {
-            return Some(actor);
+        if let Sender::Remote { path, handle } = sender
+            && path.address.has_global_scope()
+        {
+            return Some(typed(Arc::clone(handle)));
         }
         let path = sender.path().filter(|path| !is_no_sender(path))?;
         // A sender of this node can also name a remote actor in its place.
@@ -370,20 +372,6 @@ impl RemoteActors {
 impl From<&RemoteActors> for TellSink {
     fn from(remote: &RemoteActors) -> Self {
         remote.core.sink(None)
-    }
-}
-
-/// Returns a handle for answering the actor that sent the present message, if it is on another node. `M` is the type
-/// of its messages. Pass `ctx.sender()`.
-///
-/// The sender must have sent with `tell_from`, and must be [exposed](RemoteActors::spawn) on its node.
-/// Prefer [`RemoteActors::sender`], which also answers actors of this node.
-pub fn remote_sender<M: Serialize + Send + 'static>(sender: &Sender) -> Option<ActorRef<M>> {
-    match sender {
-        Sender::Remote { path, handle } if path.address.has_global_scope() => {
-            Some(typed(Arc::clone(handle)))
-        }
-        _ => None,
     }
 }
 

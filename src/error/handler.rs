@@ -17,7 +17,7 @@ pub enum HandlerId<'a> {
     TypedStream(&'a str),
     /// The handler of a [`Topic`](crate::Topic), or a handler that was set with `on_tell_at`.
     TellsAt(&'a str),
-    /// The default handler for raw tells, which `on_tell`, `on_tell_blocking`, `on_tell_sink` or `tell_channel` sets.
+    /// The default handler for raw tells, which `on_tell`, `on_tell_blocking` or `on_tell_sink` sets.
     Tells,
     /// The handler of a [`GossipTopic`](crate::GossipTopic).
     GossipTopic(&'a str),

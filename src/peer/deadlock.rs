@@ -27,7 +27,7 @@ use crate::wire::lane::{Lane, MAX_TELL_LANES};
 mod wait;
 
 pub(crate) use wait::Goal;
-use wait::{Caller, Holder, Wait};
+use wait::{Holder, Wait};
 
 /// How long a suspect must make no progress before it counts.
 pub(crate) const GRACE: Duration = Duration::from_secs(5);
@@ -48,8 +48,6 @@ const MAX_FORWARDED: usize = 1024;
 #[derive(Default)]
 pub(crate) struct Detector {
     state: Mutex<State>,
-    /// Who last received from the node's tell channel.
-    reader: Mutex<Option<Caller>>,
 }
 
 #[derive(Default)]
@@ -114,8 +112,7 @@ impl Drop for Registered<'_> {
 /// Resolves if the caller's wait for `goal` is part of a cycle. Cancel-safe.
 pub(crate) async fn cycle(peer: &Arc<PeerCore>, handle: &MadeIn, goal: Goal) -> Cycle {
     if let Some(detector) = peer.detector.upgrade()
-        && let Some(holder) =
-            Holder::of_caller(handle, detector.reader(), &peer.node.public().actor_tasks)
+        && let Some(holder) = Holder::of_caller(handle, &peer.node.public().actor_tasks)
     {
         let (found, cycle) = oneshot::channel();
         let wait = Wait::new(Arc::clone(peer), holder, goal);
@@ -131,15 +128,6 @@ pub(crate) async fn cycle(peer: &Arc<PeerCore>, handle: &MadeIn, goal: Goal) -> 
 }
 
 impl Detector {
-    fn reader(&self) -> Option<Caller> {
-        *self.reader.lock()
-    }
-
-    /// Notes that the caller reads the node's tell channel.
-    pub(crate) fn note_reader(&self) {
-        *self.reader.lock() = Some(Caller::current());
-    }
-
     async fn probe(self: Arc<Self>, id: u64) {
         let mut interval = MIN_INTERVAL;
         for round in 0..=u64::MAX {
@@ -159,10 +147,9 @@ impl Detector {
 
     /// Sends a wait's own probe, or removes the wait if it no longer holds up a handler.
     fn originate(&self, id: u64, round: u64) {
-        let reader = self.reader();
         let mut state = self.state.lock();
         match state.waits.get_mut(&id) {
-            Some(entry) if entry.wait.is_active(reader) => {
+            Some(entry) if entry.wait.is_active() => {
                 entry.forwarded.clear();
                 entry.wait.send(Probe { wait: id, round, confirmed: true, ..Probe::default() });
             }
@@ -172,7 +159,6 @@ impl Detector {
 
     /// Handles a probe: ends the wait that it came from, or forwards it.
     pub(crate) fn receive(&self, from: &PeerCore, probe: &Probe) {
-        let reader = self.reader();
         // Locked first, so that no wait of a later tell is registered after the lanes were read.
         let mut state = self.state.lock();
         let busy = |&(lane, until): &(Lane, u64)| from.inbound.busy_before(lane, until);
@@ -189,7 +175,7 @@ impl Detector {
             if let Holder::Actor(_) = wait.holder {
                 return is_in_mailbox.then(|| wait.stalled_for() >= GRACE && probe.confirmed);
             }
-            let held = lanes.iter().filter(|lane| wait.holder.holds(lane, reader));
+            let held = lanes.iter().filter(|lane| wait.holder.holds(lane));
             let stalled = held.map(|lane| lane.stalled_for()).max()?;
             let confirmed = wait.is_certain() || stalled.min(wait.stalled_for()) >= GRACE;
             Some(confirmed && probe.confirmed)

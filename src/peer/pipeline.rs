@@ -51,7 +51,6 @@ pub(crate) struct Pipeline {
 }
 
 /// Lets tells share one lookup. It expires when the incoming interceptor or a handler of tells changes.
-#[derive(Clone)]
 pub(crate) struct Pass {
     changes: Arc<AtomicU64>,
     issued: u64,

@@ -127,7 +127,7 @@ pub struct CallStats {
     /// How many streams the peer has opened that this node has a handler for.
     pub streams_accepted: u64,
     /// How many calls and streams are in flight, in both directions together.
-    pub under_way: u64,
+    pub in_flight: u64,
 }
 
 /// Whether a peer is connected.

@@ -188,7 +188,7 @@ async fn explained(peers: &[Peer], settled: impl Future<Output = ()>) {
     }
     let waits = |peer: &&Peer| {
         let core = &peer.core;
-        !core.is_settled() || core.inbound.in_mailboxes() > 0 || core.call_stats().under_way > 0
+        !core.is_settled() || core.inbound.in_mailboxes() > 0 || core.call_stats().in_flight > 0
     };
     let mut waited_for = peers.iter().filter(waits);
     if let Some(peer) = waited_for.next() {

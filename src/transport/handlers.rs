@@ -6,7 +6,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::mpsc;
 
 use super::ClusterTransport;
 use crate::config::Runtime;
@@ -17,7 +16,7 @@ use crate::messaging::rpc::stream::ByteStream;
 use crate::messaging::rpc::stream::handler::StreamHandler;
 use crate::messaging::sink::{GossipReceiver, TellSink};
 use crate::messaging::tell::handler::Handler;
-use crate::messaging::tell::received::{Received, Tells};
+use crate::messaging::tell::received::Received;
 use crate::messaging::tell::threads::Threads;
 use crate::peer::Peer;
 use crate::peer::pipeline::intercept::Outcome;
@@ -111,20 +110,6 @@ impl ClusterTransport {
             .handlers
             .tells
             .set(None, Handler::from_sink(sink, name, blocks.then(|| self.threads())))
-    }
-
-    /// Returns a channel that receives the raw tells, in place of a default handler. A tell counts as handled when you drop it,
-    /// and the next tell of its lane waits until then.
-    ///
-    /// Prefer a [`Topic`](crate::Topic), unless you need to receive raw tells in your own `select!` loop.
-    ///
-    /// # Errors
-    /// [`HandlerExists`]: tells already have a handler.
-    pub fn tell_channel(&self) -> Result<Tells, HandlerExists> {
-        // Unbounded, but it never holds more than one tell of each lane.
-        let (sender, receiver) = mpsc::unbounded_channel();
-        self.0.handlers.tells.set(None, Handler::from_channel(sender))?;
-        Ok(Tells::new(receiver, Arc::clone(&self.0.node)))
     }
 
     /// Sets what receives the gossip of an actor cluster's membership, for as long as `receiver` lives. That works only once.
@@ -316,13 +301,6 @@ impl ClusterTransport {
         R: Future<Output: Outcome> + Send + 'static,
     {
         self.0.handlers.streams.set(RequestKind::ByteStream, name, StreamHandler::new(handler))
-    }
-
-    /// Removes the handlers of calls and byte streams with this name, so that you can set others. What they are busy with
-    /// goes on. [`remove_handler`](Self::remove_handler) removes any other.
-    pub fn remove_call_and_stream_handlers(&self, name: &str) {
-        self.0.handlers.calls.remove(name);
-        self.0.handlers.streams.remove(name);
     }
 
     /// Removes the handler of a declaration, or any other handler or hook that a [`HandlerId`] names. Returns whether one was

@@ -67,7 +67,7 @@ impl Loopback {
         let calls = CallStats {
             received: receiver.calls.received,
             streams_accepted: receiver.calls.streams_accepted,
-            under_way: sender.calls.under_way + receiver.calls.under_way,
+            in_flight: sender.calls.in_flight + receiver.calls.in_flight,
             ..sender.calls
         };
         let sent = sender.tells().accepted_frames + sender.gossip.accepted;

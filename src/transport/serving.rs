@@ -81,8 +81,7 @@ impl ClusterTransport {
     /// called `proceed` by then is dropped.
     ///
     /// If the hook returns while the handler is running, as after a timeout around `proceed`, the handler is cancelled and the
-    /// request fails. A blocking tell handler and the reader of [`tell_channel`](Self::tell_channel) cannot be cancelled, so
-    /// their lane waits for them, and their own result is reported.
+    /// request fails. A blocking tell handler cannot be cancelled, so its lane waits for it, and its own result is reported.
     ///
     /// Set the interceptor before the handlers that it guards. With [`defer_serving`](crate::ConfigBuilder::defer_serving),
     /// that order matters only for gossip topics. In an access check, list the handlers that are public, so that all others are

@@ -103,9 +103,9 @@ pub(crate) async fn a_cancellation_or_deadline_ends_only_its_own_handler(net: im
     assert!(ended.is_empty());
     drop(calls);
     assert_eq!(sorted(&mut ended, 4).await, [0, 1, 4, 5]);
-    let under_way =
-        |from: usize| nodes[from].peer_stats(nodes[1 - from].address()).unwrap().calls.under_way;
-    until("all permits are free", || under_way(0) + under_way(1) == 0).await;
+    let in_flight =
+        |from: usize| nodes[from].peer_stats(nodes[1 - from].address()).unwrap().calls.in_flight;
+    until("all permits are free", || in_flight(0) + in_flight(1) == 0).await;
 }
 
 pub(crate) async fn calls_made_together_are_not_repeated_after_a_lost_connection(net: impl Net) {

@@ -13,7 +13,7 @@ use cluster_quic::{
 use kit::until;
 use tokio::runtime::Builder;
 
-use crate::harness::{GateSink, Net, Node, tell};
+use crate::harness::{GateSink, Net, Node, tell, tells_of};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
@@ -232,7 +232,7 @@ pub(crate) async fn a_peer_that_is_away_lets_handlers_answer(net: impl Net) {
     let (a, b) = (net.node("a", |c| c), net.node("b", |c| c));
     b.on_tell(|tell: Received| async move { tell.reply("text", "yes") }).unwrap();
     b.peer(&net.nobody()).unwrap().tell(tell(0)).unwrap();
-    let (mut answers, to_b) = (a.tell_channel().unwrap(), a.peer(b.address()).unwrap());
+    let (mut answers, to_b) = (tells_of(&a), a.peer(b.address()).unwrap());
     to_b.connect().await.unwrap();
     let answered = async {
         to_b.tell(RemoteTell::new("/b", "text", "there?").with_sender("/a")).unwrap();

@@ -193,18 +193,6 @@ pub(crate) async fn dropping_the_last_handle_says_goodbye(net: impl Net) {
     assert_eq!(reason, AssociationError::Goodbye);
 }
 
-pub(crate) async fn a_tell_whose_reader_panics_is_lost_to_its_sender(net: impl Net) {
-    let (a, b) = (net.node("a", |c| c), net.node("b", |c| c));
-    let mut tells = b.tell_channel().unwrap();
-    a.tell(b.address(), tell(0)).unwrap();
-    let reader = tokio::spawn(async move {
-        let _tell = tells.recv().await;
-        panic!("the reader's own bug, on purpose");
-    });
-    reader.await.unwrap_err();
-    assert_eq!(a.flush(b.address()).await, Err(FlushError::Lost { frames: 1 }));
-}
-
 pub(crate) async fn a_tell_whose_handler_panics_is_lost_to_its_sender(net: impl Net) {
     struct Panics(RecordingSink);
     impl RemoteMessageSink for Panics {

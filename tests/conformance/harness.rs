@@ -7,8 +7,8 @@ use cluster_quic::bench_support::without_call_batches;
 use cluster_quic::options::Tcp;
 use cluster_quic::raw::{RemoteMessageSink, RemoteTellRef};
 use cluster_quic::{
-    Address, ClusterTransport, Config, ConfigBuilder, Identity, InProcessNetwork, RecordingSink,
-    RemoteTell,
+    Address, ClusterTransport, Config, ConfigBuilder, Identity, InProcessNetwork, Received,
+    RecordingSink, RemoteTell,
 };
 use kit::new_identity;
 use tokio::sync::mpsc;
@@ -169,4 +169,11 @@ impl RemoteMessageSink for GateSink {
         }
         self.recorded.deliver(from, tell);
     }
+}
+
+/// Passes the raw tells of `node` to the result.
+pub(crate) fn tells_of(node: &ClusterTransport) -> mpsc::UnboundedReceiver<Received> {
+    let (sender, tells) = mpsc::unbounded_channel();
+    node.on_tell(move |tell| std::future::ready(sender.send(tell))).unwrap();
+    tells
 }

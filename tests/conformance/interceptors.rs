@@ -18,7 +18,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::harness::{InProcess, Net};
+use crate::harness::{InProcess, Net, tells_of};
 use crate::typed::{cause, pairs};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
@@ -28,18 +28,9 @@ const NOTE: Topic<u8> = Topic::new("note");
 type Handle = Arc<dyn Fn(u8) + Send + Sync>;
 
 /// Sets `handle` as each kind of handler for raw tells in turn. It gets a tell's first byte.
-const TELL_HANDLERS: [fn(&ClusterTransport, Handle); 5] = [
+const TELL_HANDLERS: [fn(&ClusterTransport, Handle); 4] = [
     |node, handle| node.on_tell_blocking(move |tell| handle(tell.payload()[0])).unwrap(),
     |node, handle| node.on_tell_sink(sink(handle).blocking()).unwrap(),
-    |node, handle| {
-        let mut tells = node.tell_channel().unwrap();
-        tokio::spawn(async move {
-            while let Some(tell) = tells.recv().await {
-                let handle = Arc::clone(&handle);
-                tokio::task::spawn_blocking(move || handle(tell.payload()[0])).await.unwrap();
-            }
-        });
-    },
     |node, handle| node.on_tell_sink(sink(handle)).unwrap(),
     |node, handle| {
         node.on_tell(move |tell| {
@@ -105,19 +96,6 @@ pub(crate) async fn new_interceptor_stops_a_run_of_tells(net: impl Net) {
             "handler {n}"
         );
         assert_eq!(handled.load(SeqCst), 5);
-    }
-}
-
-pub(crate) async fn new_interceptor_guards_a_tell_in_the_channel(net: impl Net) {
-    let [[a, b], _] = pairs(&net);
-    let mut tells = b.tell_channel().unwrap();
-    tell_numbers(&a, &b, 1);
-    let waiting = || Some(b.peer_stats(a.address())?.received.first()?.1.waiting_frames);
-    until("the tell", || waiting() == Some(1)).await;
-    b.intercept_incoming(|_| async { Err("no") }).unwrap();
-    tokio::select! {
-        tell = tells.recv() => panic!("{tell:?}"),
-        flushed = a.flush(b.address()) => assert_eq!(flushed, Err(FlushError::Lost { frames: 1 })),
     }
 }
 
@@ -329,15 +307,21 @@ pub(crate) async fn raw_tells_pass_a_topic_above_them(net: impl Net) {
 pub(crate) async fn unrelated_handler_does_not_repeat_the_interceptor(net: impl Net) {
     let [[a, b], _] = pairs(&net);
     let (asked, mut questions) = mpsc::unbounded_channel();
+    let (open, gate) = watch::channel(false);
     b.replace_incoming_interceptor(move |request| {
         asked.send(()).unwrap();
-        request.proceed()
+        let mut gate = gate.clone();
+        async move {
+            gate.wait_for(|is_open| *is_open).await.unwrap();
+            request.proceed().await
+        }
     });
-    let mut tells = b.tell_channel().unwrap();
+    let mut tells = tells_of(&b);
     tell_numbers(&a, &b, 1);
-    until("the tell is in the channel", || !questions.is_empty()).await;
+    until("the tell is in the interceptor", || !questions.is_empty()).await;
     NOTE.serve(&b, |_, _| async {}).unwrap();
-    drop(tells.recv().await.unwrap());
+    open.send_replace(true);
+    tells.recv().await.unwrap();
     questions.recv().await.unwrap();
     assert!(questions.is_empty());
 }

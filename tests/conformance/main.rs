@@ -167,7 +167,6 @@ on_every_backend! {
         faults::a_drain_delivers_everything
         faults::both_sides_drain
         faults::dropping_the_last_handle_says_goodbye
-        faults::a_tell_whose_reader_panics_is_lost_to_its_sender
         faults::a_tell_whose_handler_panics_is_lost_to_its_sender
         faults::a_node_that_shuts_down_under_load_acknowledges_what_it_took
         faults::a_report_counts_every_loss_of_the_drain
@@ -194,7 +193,6 @@ on_every_backend! {
         typed_streams::panic_or_abort_is_no_clean_end
         typed_streams::idle_stream_can_end_with_either_node
         deadlines::expired_request_is_not_sent
-        interceptors::new_interceptor_guards_a_tell_in_the_channel
         interceptors::replacement_also_judges_waiting_requests
         interceptors::unrelated_handler_does_not_repeat_the_interceptor
         interceptors::no_spelling_hides_a_handler
@@ -203,7 +201,6 @@ on_every_backend! {
         interceptors::node_context_is_never_overtaken
         interceptors::node_context_ends_with_its_process_and_is_not_passed_on
         node_context::queued_messages_see_a_rotated_token
-        node_context::a_tell_in_a_channel_sees_a_rotated_token
         interceptors::raw_tells_pass_a_topic_above_them
         services::context_reaches_every_handler
         services::nested_call_inherits_context_only_if_asked

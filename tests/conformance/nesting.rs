@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_quic::{ByteStream, CallError, ClusterTransport, Peer};
+use cluster_quic::{ByteStream, CallError, ClusterTransport, HandlerId, Peer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -28,7 +28,7 @@ async fn forward(
 ) -> Vec<Result<usize, CallError>> {
     for (node, next) in ring {
         let next = next.clone();
-        node.remove_call_and_stream_handlers("forward");
+        node.remove_handler(HandlerId::Call("forward"));
         node.on_call_bytes("forward", move |_, request: Bytes| {
             let next = next.clone();
             async move {

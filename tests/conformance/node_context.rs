@@ -2,13 +2,11 @@
 
 use std::sync::Arc;
 
-use cluster_quic::{CallContext, ClusterTransport, Method, Peer, RemoteTell, Topic};
+use cluster_quic::{CallContext, ClusterTransport, Peer, RemoteTell, Topic};
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::harness::Net;
 use crate::typed::pairs;
-
-const PING: Method<(), ()> = Method::new("ping");
 
 fn set_token(node: &ClusterTransport, token: &str) {
     node.set_context(&CallContext::new().with("token", token).unwrap()).unwrap();
@@ -43,17 +41,5 @@ pub(crate) async fn queued_messages_see_a_rotated_token(net: impl Net) {
         for n in 10..600 {
             assert_eq!(tokens.recv().await.unwrap(), "new", "message {n}");
         }
-    }
-}
-
-pub(crate) async fn a_tell_in_a_channel_sees_a_rotated_token(net: impl Net) {
-    let [[a, b], _] = pairs(&net);
-    let mut tells = b.tell_channel().unwrap();
-    PING.serve(&b, async |_, ()| Ok(())).unwrap();
-    (0..3).for_each(|n| a.tell(b.address(), RemoteTell::new("t", "", [n])).unwrap());
-    for expected in ["first", "second", "third"] {
-        set_token(&a, expected);
-        PING.call(&a, b.address(), &()).await.unwrap();
-        assert_eq!(token(tells.recv().await.unwrap().peer()), expected);
     }
 }

@@ -16,7 +16,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{sleep, timeout};
 
-use crate::harness::{InProcess, Net};
+use crate::harness::{InProcess, Net, tells_of};
 use crate::typed::{cause, pairs};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -187,7 +187,7 @@ pub(crate) async fn interceptors_see_refuse_and_amend(net: impl Net) {
 
 pub(crate) async fn interceptor_guards_raw_handlers(net: impl Net) {
     let [[a, b], _] = pairs(&net);
-    let (peer, mut tells) = (a.peer(b.address()).unwrap(), b.tell_channel().unwrap());
+    let (peer, mut tells) = (a.peer(b.address()).unwrap(), tells_of(&b));
     b.on_call("call", |from, ()| async move { user(&from) }).unwrap();
     b.on_stream("stream", |_| async { panic!("it was refused") as () }).unwrap();
     let hook = b.intercept_incoming(|request| async move {

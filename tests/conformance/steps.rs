@@ -41,23 +41,14 @@ enum Kind {
     Blocking,
     Sink,
     BlockingSink,
-    Channel,
 }
 
 use Kind as K;
 
 /// These can also come from the node itself.
 const TYPED: [Kind; 6] = [K::Method, K::Feed, K::Upload, K::Duplex, K::Topic, K::Gossip];
-const RAW: [Kind; 8] = [
-    K::RawCall,
-    K::ByteStream,
-    K::TellAt,
-    K::Tell,
-    K::Blocking,
-    K::Sink,
-    K::BlockingSink,
-    K::Channel,
-];
+const RAW: [Kind; 7] =
+    [K::RawCall, K::ByteStream, K::TellAt, K::Tell, K::Blocking, K::Sink, K::BlockingSink];
 
 /// Where the request is held.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -134,9 +125,7 @@ impl Kind {
             (DeferredStart, Nothing) if self == K::Gossip => Some((result, runs)),
             (_, HandlerRemoved) | (Handler, HookReturns) if !self.can_wait_at(step) => None,
             // These cannot be cancelled.
-            (Handler, HookReturns)
-                if matches!(self, K::Blocking | K::BlockingSink | K::Channel) =>
-            {
+            (Handler, HookReturns) if matches!(self, K::Blocking | K::BlockingSink) => {
                 Some(("ok", [1, 1]))
             }
             _ => Some((result, runs)),
@@ -151,7 +140,7 @@ impl Kind {
             K::Topic | K::TellAt => TOPIC.into(),
             K::Gossip => GOSSIP.into(),
             K::ByteStream => HandlerId::ByteStream("x"),
-            K::Tell | K::Blocking | K::Sink | K::BlockingSink | K::Channel => HandlerId::Tells,
+            K::Tell | K::Blocking | K::Sink | K::BlockingSink => HandlerId::Tells,
         }
     }
 }
@@ -246,13 +235,6 @@ impl Case {
                 }));
                 node.on_tell_sink(if self.kind == K::Sink { sink } else { sink.blocking() })
             }
-            K::Channel => node.tell_channel().map(|mut tells| {
-                tokio::spawn(async move {
-                    while let Some(_tell) = tells.recv().await {
-                        Arc::clone(&case).handle().await.unwrap();
-                    }
-                });
-            }),
         }
         .unwrap();
     }

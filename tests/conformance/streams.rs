@@ -269,7 +269,7 @@ pub(crate) async fn handlers_that_never_end_stop_neither_calls_nor_the_next_conn
         let error = open[0].read(&mut [0]).await.unwrap_err();
         assert!(matches!(reason(&error), StreamError::ConnectionLost(_)), "{error}");
         until("the other node knows", || {
-            b.peer(a.address()).is_ok_and(|a| a.stats().calls.under_way == 0)
+            b.peer(a.address()).is_ok_and(|a| a.stats().calls.in_flight == 0)
         })
         .await;
         // This test and the handler itself hold one each.

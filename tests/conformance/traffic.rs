@@ -6,7 +6,7 @@ use cluster_quic::raw::{MAX_FRAME, RemoteTellRef, gossip_inbox};
 use cluster_quic::{RecordingSink, RemoteTell};
 use serde::{Deserialize, Serialize};
 
-use crate::harness::{Net, Node, tell};
+use crate::harness::{Net, Node, tell, tells_of};
 
 pub(crate) async fn both_directions_share_one_association(net: impl Net) {
     let mut a = Node::start(net.node("a", |c| c));
@@ -127,7 +127,7 @@ pub(crate) async fn any_serde_gossip_passes(net: impl Net) {
 
 pub(crate) async fn any_serde_tell_passes(net: impl Net) {
     let [a, b] = ["a", "b"].map(|name| net.node(name, |c| c));
-    let mut tells = b.tell_channel().unwrap();
+    let mut tells = tells_of(&b);
     let peer = a.peer(b.address()).unwrap();
     let prices = vec![("apple".to_owned(), 3), ("pear".to_owned(), 4)];
     peer.tell(RemoteTell::typed("/shop", "prices", &prices).unwrap()).unwrap();

@@ -268,7 +268,7 @@ pub(crate) async fn tells_go_to_the_longest_prefix_and_the_rest_to_any_kind_of_h
     net: impl Net,
 ) {
     let a = net.node("a", |c| c.tell_lanes(1));
-    for kind in ["async", "blocking", "channel", "sink"] {
+    for kind in ["async", "blocking", "sink"] {
         let (b, sink) = (net.node(kind, |c| c), RecordingSink::new());
         let (sender, mut seen) = mpsc::unbounded_channel();
         let note = |by: &'static str| {
@@ -283,13 +283,7 @@ pub(crate) async fn tells_go_to_the_longest_prefix_and_the_rest_to_any_kind_of_h
         match kind {
             "async" => b.on_tell(move |tell| ready(rest(tell))).unwrap(),
             "blocking" => b.on_tell_blocking(rest).unwrap(),
-            "sink" => b.on_tell_sink(sink.clone()).unwrap(),
-            _ => {
-                let mut tells = b.tell_channel().unwrap();
-                tokio::spawn(async move {
-                    while tells.recv().await.is_some_and(|tell| rest(tell).is_ok()) {}
-                });
-            }
+            _ => b.on_tell_sink(sink.clone()).unwrap(),
         }
         let mut expected =
             vec![("/user/a", "/user/a/1"), ("rest", "/users"), ("/user/", "/user/ab")];

@@ -136,7 +136,7 @@ pub(crate) async fn an_unpolled_call_ends_with_its_deadline_or_when_dropped(net:
     assert_eq!(late.await, Err(CallError::DeadlinePassed));
     drop((dropped, queued));
     handler.recv().await;
-    until("the permit is free", || peer.stats().calls.under_way == 0).await;
+    until("the permit is free", || peer.stats().calls.in_flight == 0).await;
     zeros(&peer, 8, 8).await;
     assert!(handlers.is_empty(), "a dropped call is not sent");
 }

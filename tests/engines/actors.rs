@@ -6,7 +6,7 @@ use std::time::Duration;
 use atomr_cluster::{ClusterEventBus, DaemonConfig, Member, RemoteMessageSink, spawn_daemon};
 use atomr_core::actor::{Actor, ActorPath, ActorRef, ActorSystem, Address, Context, Props};
 use atomr_core::prelude::async_trait;
-use cluster_quic::atomr::{RemoteActors, SelectionError, join_through, remote_sender};
+use cluster_quic::atomr::{RemoteActors, SelectionError, join_through};
 use cluster_quic::observability::LostReason;
 use cluster_quic::{ClusterTransport, Config, Event, InProcessNetwork, RemoteTell};
 use kit::new_identity;
@@ -44,7 +44,7 @@ impl Actor for Counter {
 
     async fn handle(&mut self, ctx: &mut Context<Self>, number: u64) {
         let _ = self.got.send(Got::Number(number));
-        if let Some(sender) = remote_sender::<u64>(ctx.sender()).filter(|_| number < 5) {
+        if let Some(sender) = self.remote.sender::<u64>(ctx.sender()).filter(|_| number < 5) {
             sender.tell_from(number + 1, ctx.self_ref().into());
         }
     }
@@ -327,15 +327,15 @@ async fn a_million_messages_arrive_in_order_and_once_over_broken_connections() {
     let order = a.select(&b, "order");
     let peer = a.transport.peer(b.transport.address()).unwrap();
     let mut events = a.transport.events();
-    let mut under_way = 0;
+    let mut in_flight = 0;
     timeout(LIMIT, peer.connect()).await.expect("in time").unwrap();
     for part in 0..PARTS {
         event(&mut events, |event| matches!(event, Event::PeerUp { .. })).await;
         (part * PART..(part + 1) * PART).for_each(|number| order.tell(number));
-        under_way += peer.stats().tells().pending_frames();
+        in_flight += peer.stats().tells().pending_frames();
         peer.disconnect();
     }
-    assert!(under_way > 0, "the connection broke only when all had arrived");
+    assert!(in_flight > 0, "the connection broke only when all had arrived");
     let last = arrived.wait_for(|arrived| *arrived >= PARTS * PART);
     let last = *timeout(LIMIT, last).await.expect("in time").unwrap();
     assert_eq!(last, PARTS * PART, "lost, repeated or out of order");

@@ -105,22 +105,6 @@ async fn tasks_that_handlers_await_learn_of_a_cycle() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn channel_readers_learn_of_a_cycle() {
-    for holds_the_tell in [true, false] {
-        let reader = |node: &ClusterTransport, relay: Relay| {
-            let mut tells = node.tell_channel().unwrap();
-            tokio::spawn(async move {
-                while let Some(got) = tells.recv().await {
-                    let (copy, _held) = (got.to_tell(), holds_the_tell.then_some(got));
-                    relay.flush(copy).await;
-                }
-            });
-        };
-        assert!(ring(&in_process::<2>(|config| config), (200, 4), MINUTE / 4, reader).await > 0);
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn handlers_that_wait_for_capacity_fail_only_beyond_the_budget() {
     for (budget, fits) in [(32 << 20, true), (8 << 20, false)] {
         let handler = on_tell(async |relay: Relay, got: RemoteTell| {

@@ -189,9 +189,9 @@ async fn a_blocked_application_holds_no_cancelled_or_expired_call() {
     let (blocked, client) = (apart.block(), apart.server.peer(apart.client.address()).unwrap());
 
     let cancelled: JoinSet<_> = (0..100).map(|_| call().within(600 * SECOND)).collect();
-    until("the calls have arrived", || client.stats().calls.under_way == 100).await;
+    until("the calls have arrived", || client.stats().calls.in_flight == 100).await;
     drop(cancelled);
-    until("the calls are gone", || client.stats().calls.under_way == 0).await;
+    until("the calls are gone", || client.stats().calls.in_flight == 0).await;
 
     // A busy machine can delay a refusal beyond the deadline.
     let is_refused =
@@ -212,7 +212,7 @@ async fn a_shutdown_refuses_the_calls_that_a_blocked_application_has_not_started
     call().await.unwrap();
     let (_blocked, client) = (apart.block(), apart.server.peer(apart.client.address()).unwrap());
     let calls: JoinSet<_> = (0..20).map(|_| call().within(600 * SECOND)).collect();
-    until("the calls have arrived", || client.stats().calls.under_way == 20).await;
+    until("the calls have arrived", || client.stats().calls.in_flight == 20).await;
     assert!(apart.server.shutdown(30 * SECOND).await.is_clean());
     assert!(calls.join_all().await.into_iter().all(|result| result.unwrap_err().is_unhandled()));
 }

@@ -114,7 +114,8 @@ async fn many_targets_avoid_a_lane_with_one_stuck_tell() {
 #[tokio::test(start_paused = true)]
 async fn one_lane_orders_all_targets() {
     let [a, b] = in_process(|config| config.tell_lanes(1));
-    let mut tells = b.tell_channel().unwrap();
+    let (sender, mut tells) = tokio::sync::mpsc::unbounded_channel();
+    b.on_tell(move |tell| std::future::ready(sender.send(tell))).unwrap();
     (0..2000).for_each(|n| a.tell(b.address(), numbered(&n.to_string(), n, 0)).unwrap());
     for n in 0..2000 {
         assert_eq!(tells.recv().await.unwrap().target_path(), n.to_string());

@@ -28,11 +28,7 @@ async fn tells_without_a_handler() {
     let network = InProcessNetwork::new();
     let (a, b) = (node(&network, "a"), node(&network, "b"));
     a.tell(b.address(), tell(0)).unwrap();
-    said(
-        &log,
-        "no handler is registered: call `Topic::serve`, `on_tell`, `tell_channel` or `start`",
-    )
-    .await;
+    said(&log, "no handler is registered: call `Topic::serve`, `on_tell` or `start`").await;
 }
 
 #[tokio::test]

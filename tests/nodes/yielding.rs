@@ -31,7 +31,7 @@ async fn assert_yields<T>(name: &str, mut method: impl AsyncFnMut() -> T) {
 #[tokio::test]
 async fn methods_that_return_at_once_still_yield() {
     let [a, b] = in_process(|config| config);
-    let (mut tells, mut events) = (a.tell_channel().unwrap(), a.events());
+    let mut events = a.events();
     let (peer, own) = (a.peer(b.address()).unwrap(), a.address());
     let tell = || RemoteTell::new("/x", "m", vec![]);
     peer.connect().await.unwrap();
@@ -47,7 +47,6 @@ async fn methods_that_return_at_once_still_yield() {
     assert_yields("tell, shut down", async || peer.tell_when_ready(tell()).await.unwrap_err())
         .await;
     assert_yields("connect, shut down", async || peer.connect().await.unwrap_err()).await;
-    assert_yields("Tells::recv", async || tells.recv().await).await;
     assert_yields("Events::recv", async || events.recv().await).await;
     assert_yields("shutdown", async || a.shutdown(Duration::ZERO).await).await;
 }

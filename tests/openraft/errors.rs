@@ -96,5 +96,5 @@ async fn an_entry_without_a_response_times_out() {
         client(&leader, 2, &follower).await.append_entries(entries(&[1]), option()).await;
     assert!(matches!(response, Err(RPCError::Timeout(_))), "{response:?}");
     assert_eq!(begin.elapsed().as_secs(), 60);
-    assert_eq!(leader.peer_stats(follower.address()).unwrap().calls.under_way, 0);
+    assert_eq!(leader.peer_stats(follower.address()).unwrap().calls.in_flight, 0);
 }

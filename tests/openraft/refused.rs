@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_quic::openraft_0_10::RaftTransport;
-use cluster_quic::{InProcessNetwork, Peer};
+use cluster_quic::{HandlerId, InProcessNetwork, Peer};
 use openraft::raft::AppendEntriesRequest;
 use openraft::testing::log_id;
 use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2, Vote};
@@ -79,7 +79,7 @@ async fn a_follower_that_refuses_what_the_others_have_still_hears_its_leader() {
     assert!(is_heard(AppendEntriesRequest { vote, ..entries(&[]) }).await, "a later term");
 
     // The follower is upgraded.
-    follower.remove_call_and_stream_handlers(APPEND);
+    follower.remove_handler(HandlerId::Call(APPEND));
     follower.on_call(APPEND, async |_: Peer, _: AtMost<1>| ACCEPTED).unwrap();
     replication.append_entries(entries(&[1]), option()).await.unwrap().unwrap();
     heartbeats.append_entries(entries(&[]), option()).await.unwrap().unwrap();

@@ -194,7 +194,7 @@ impl Meter {
             // A response shows that the peer has seen the earlier streams.
             self.peers[0].call_bytes("call", b"").await.unwrap();
         }
-        let settled = || self.peers.iter().all(|peer| peer.stats().calls.under_way == 0);
+        let settled = || self.peers.iter().all(|peer| peer.stats().calls.in_flight == 0);
         until("calls and streams have ended", settled).await;
         sleep(Duration::from_millis(20)).await;
         ALLOCATED.current_usage()

@@ -96,7 +96,7 @@ impl Usage {
         let peer = cluster.peer(node, peer);
         Self {
             memory_bytes: cluster.nodes[node].used_memory(),
-            permits: peer.stats().calls.under_way,
+            permits: peer.stats().calls.in_flight,
             open_halves: open_halves(&peer),
         }
     }

@@ -135,7 +135,7 @@ async fn ended_streams_reach_no_limit(kind: Kind, caller: Side) {
     }
     assert_eq!(pair.peer().call_bytes("get", []).await.unwrap().len(), RESPONSE_BYTES);
     sleep(SECOND).await;
-    assert_eq!(pair.peer().stats().calls.under_way, 0);
+    assert_eq!(pair.peer().stats().calls.in_flight, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -162,7 +162,7 @@ async fn unread_items_in_a_kept_receiver_hold_no_permit_and_no_shutdown() {
     let pair = Pair::new(Kind::Duplex, caller, KEEPS_BOTH);
     pair.open().await.unwrap();
     sleep(TEN_MINUTES).await;
-    assert_eq!(pair.server.peer(pair.client.address()).unwrap().stats().calls.under_way, 0);
+    assert_eq!(pair.server.peer(pair.client.address()).unwrap().stats().calls.in_flight, 0);
     let report = pair.server.shutdown(30 * SECOND).await;
     assert!(report.is_clean() && report.took < SECOND, "{report:?}");
 }

@@ -83,7 +83,7 @@ async fn churn(nodes: [ClusterTransport; 2], seed: u64) {
     }
     clients.join_all().await;
     let idle = async {
-        while peers.iter().any(|peer| peer.stats().calls.under_way > 0) {
+        while peers.iter().any(|peer| peer.stats().calls.in_flight > 0) {
             sleep(Duration::from_millis(10)).await;
         }
     };

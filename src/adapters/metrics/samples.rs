@@ -144,7 +144,7 @@ pub(super) fn of_peer(stats: &PeerStats, is_own: bool, by_lane: bool, now: Syste
     take.count(&t::CALLS_RECEIVED, None, stats.calls.received);
     take.count(&t::STREAMS_OPENED, None, stats.calls.streams_opened);
     take.count(&t::STREAMS_ACCEPTED, None, stats.calls.streams_accepted);
-    take.gauge(&t::CALLS_UNDER_WAY, None, stats.calls.under_way as f64);
+    take.gauge(&t::CALLS_UNDER_WAY, None, stats.calls.in_flight as f64);
     take.gauge(&t::GOSSIP_QUEUED, None, stats.gossip.queued as f64);
     take.gauge(&t::GOSSIP_QUEUED_BYTES, None, stats.gossip.queued_bytes as f64);
     let connected = stats.state == PeerState::Connected;

@@ -13,7 +13,7 @@ use tokio::io::{AsyncSeek, AsyncSeekExt, AsyncWrite};
 use super::Names;
 use super::rejection::Rejection;
 use super::snapshot::{Latest, TransferError, read_data, read_head, respond};
-use crate::error::HandlerExists;
+use crate::error::{HandlerExists, HandlerId};
 use crate::messaging::rpc::call::handler::CallHandler;
 use crate::messaging::rpc::stream::ByteStream;
 use crate::peer::pipeline::table::{Entry, RequestKind};
@@ -90,9 +90,10 @@ pub fn stop_serving<C: RaftTypeConfig, S: RaftStateMachine<C>>(
     raft: &Raft<C, S>,
 ) {
     let Names { append, vote, pre_vote, transfer, snapshot } = Names::new(group, raft.node_id());
-    for name in &[append, vote, pre_vote, transfer, snapshot] {
-        transport.remove_call_and_stream_handlers(name);
+    for name in &[append, vote, pre_vote, transfer] {
+        transport.remove_handler(HandlerId::Call(name));
     }
+    transport.remove_handler(HandlerId::ByteStream(&snapshot));
 }
 
 /// Sets the handler of one of Raft's calls. It only passes messages to Raft's own task, so busy handlers of the application do not

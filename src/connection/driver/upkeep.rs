@@ -171,7 +171,7 @@ impl<B: Backend> Driver<B> {
         // A node's calls to itself are counted at their sending end.
         let caller = self.peer.reply_through.get().unwrap_or(&self.peer);
         let has_pushed = caller.limits_in_use().is_some_and(|limits| limits.has_pushed_streams());
-        let is_in_use = calls.under_way > 0 || has_pushed;
+        let is_in_use = calls.in_flight > 0 || has_pushed;
         let seen = (frames + begun, is_in_use, self.association.active());
         if seen != self.activity.seen || is_in_use {
             self.activity = Activity { seen, at: now };

@@ -216,7 +216,7 @@ impl HandOver {
     }
 
     /// Undoes [`next`](Self::next). The tells must have been compacted before that.
-    pub(super) fn put_back(&mut self) {
+    fn put_back(&mut self) {
         self.at -= std::mem::take(&mut self.len);
     }
 
@@ -242,11 +242,6 @@ impl HandOver {
             self.from.context_mut().refresh(&self.context);
         }
         self.from.context()
-    }
-
-    /// Where the sender's latest context is. `None` if an interceptor has decided on the tell's context.
-    pub(super) fn sender_context(&self) -> Option<Arc<NodeContext>> {
-        (!matches!(self.scope, Scope::One(_))).then(|| Arc::clone(&self.context))
     }
 
     /// Notes that the handler has finished with the last tell, and with which error, if any.

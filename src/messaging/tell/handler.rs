@@ -1,4 +1,4 @@
-//! The user's handlers for tells: an `async fn`, a topic's handler, a blocking function, a channel, or a [`RemoteMessageSink`].
+//! The user's handlers for tells: an `async fn`, a topic's handler, a blocking function, or a [`RemoteMessageSink`].
 //!
 //! A handler is called in the task that receives its tells. While it is busy, only its lane waits. If a handler
 //! does not finish at once, the rest runs in a task of its own. A handler that blocks runs on a thread of its
@@ -10,10 +10,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 
-use tokio::sync::{mpsc, oneshot};
-
 use super::hand_over::{HandOver, Then};
-use super::received::{Fate, Received, Tells, Unread};
+use super::received::Received;
 use super::threads::Threads;
 use crate::error::CallError;
 use crate::messaging::sink::RemoteMessageSink;
@@ -23,8 +21,6 @@ use crate::peer::pipeline::PANICKED;
 use crate::peer::pipeline::intercept::Outcome;
 use crate::util::tasks::BoxFuture;
 
-const UNREAD: &str = "the receiver of `tell_channel` was dropped, or its task panicked";
-
 /// A user's handler for tells.
 pub(crate) struct Handler {
     take: Take,
@@ -32,8 +28,6 @@ pub(crate) struct Handler {
     pub(super) name: &'static str,
     /// The name of the topic that it serves, if any.
     pub(super) topic: Option<&'static str>,
-    /// Nothing stops a thread, or the application while it holds a tell from a channel.
-    pub(super) cancellable: bool,
 }
 
 /// Handles the tells that a [`HandOver`] yields.
@@ -49,7 +43,7 @@ impl Handler {
         name: &'static str,
         take: impl Fn(&mut HandOver) -> BoxFuture<'_, ()> + Send + Sync + 'static,
     ) -> Self {
-        Self { take: Take::InTask(Box::new(take)), name, topic: None, cancellable: true }
+        Self { take: Take::InTask(Box::new(take)), name, topic: None }
     }
 
     fn on_thread(
@@ -57,12 +51,7 @@ impl Handler {
         threads: Threads,
         take: impl Fn(&mut HandOver) -> Then + Send + Sync + 'static,
     ) -> Self {
-        Self {
-            take: Take::OnThread(threads, Arc::new(take)),
-            name,
-            topic: None,
-            cancellable: false,
-        }
+        Self { take: Take::OnThread(threads, Arc::new(take)), name, topic: None }
     }
 
     /// Passes tells to the handler, one after another. If this panics or is dropped, the caller must report the tell that was
@@ -84,6 +73,11 @@ impl Handler {
             },
             (_, None) => {}
         }
+    }
+
+    /// Nothing stops a thread.
+    pub(super) fn is_cancellable(&self) -> bool {
+        matches!(self.take, Take::InTask(_))
     }
 
     /// The text for the log, when the handler has failed with `error`.
@@ -198,28 +192,5 @@ impl Handler {
                 }
             })
         })
-    }
-
-    /// For a channel that the application reads. A tell is handled when the application drops it.
-    pub(crate) fn from_channel(channel: mpsc::UnboundedSender<Unread>) -> Self {
-        let handler = Self::in_task(type_name::<Tells>(), move |tells| {
-            let channel = channel.clone();
-            tells.compact();
-            Box::pin(async move {
-                while let Some(tell) = tells.next() {
-                    let (done, finished) = oneshot::channel();
-                    let (pass, context) = (tells.pass.clone(), tells.sender_context());
-                    let _ = channel.send(Unread { tell, pass, context, done });
-                    match finished.await {
-                        Ok(Fate::Handled) => tells.handled(None),
-                        Ok(Fate::PassExpired) => return tells.put_back(),
-                        // The tell went down with the channel, or with a task that has panicked.
-                        Err(_) => tells.handled(Some(UNREAD.into())),
-                    }
-                    tells.pause().await;
-                }
-            })
-        });
-        Self { cancellable: false, ..handler }
     }
 }

@@ -95,7 +95,7 @@ pub(crate) async fn read<L: BackendLink>(
 async fn wait_for_handler(routes: &Routes, node: &NodeState) {
     if timeout(NO_HANDLER, routes.any_set()).await.is_err() && node.may_log(Instant::now()) {
         tracing::warn!(
-            "received tells, but no handler is registered: call `Topic::serve`, `on_tell`, `tell_channel` or `start`"
+            "received tells, but no handler is registered: call `Topic::serve`, `on_tell` or `start`"
         );
     }
     routes.any_set().await;

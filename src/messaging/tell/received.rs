@@ -1,27 +1,20 @@
 //! [`Received`]: a tell as its handler gets it.
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
 use bytes::Bytes;
 use serde::Deserialize;
-use tokio::sync::{mpsc, oneshot};
-use tokio::task::coop;
 
 use crate::error::SendError;
-use crate::node_state::NodeState;
-use crate::payload::context::NodeContext;
 use crate::payload::raw;
 use crate::peer::Peer;
-use crate::peer::pipeline::Pass;
 use crate::wire::frame::{FrameError, RemoteTell, RemoteTellRef, Tell, TellDecoder};
 use crate::wire::typed::{is_topic, split_context};
 
 /// A received raw tell, and who sent it.
 ///
-/// The sender gets its acknowledgement when the handler returns. For a tell from the channel [`Tells`], it gets the
-/// acknowledgement when you drop the tell. The next tell of the same lane waits until then, so use
-/// [`to_tell`](Received::to_tell) to keep a copy for longer.
+/// The sender gets its acknowledgement when the handler returns.
 pub struct Received {
     from: Peer,
     frame: Bytes,
@@ -32,35 +25,6 @@ pub struct Received {
     sender_path: Option<Span>,
     /// What a decoded value borrows from, if the payload is compressed.
     inflated: OnceLock<Box<[u8]>>,
-    /// For a tell from a channel.
-    handled: Option<Handled>,
-}
-
-/// Tells the lane that its tell was handled, when it is dropped.
-struct Handled(Option<oneshot::Sender<Fate>>);
-
-impl Drop for Handled {
-    fn drop(&mut self) {
-        // A reader that panics has not handled its tell. The sender then learns that the tell is lost.
-        if let Some(done) = self.0.take().filter(|_| !std::thread::panicking()) {
-            let _ = done.send(Fate::Handled);
-        }
-    }
-}
-
-/// A tell in a channel. If nobody reads it, `done` is dropped without a word.
-pub(crate) struct Unread {
-    pub(super) tell: Received,
-    pub(super) pass: Pass,
-    /// The sender's context, which may change while the tell waits.
-    pub(super) context: Option<Arc<NodeContext>>,
-    pub(super) done: oneshot::Sender<Fate>,
-}
-
-pub(super) enum Fate {
-    Handled,
-    /// The interceptor or the handlers have changed while the tell was in the channel, so it goes back to its lane.
-    PassExpired,
 }
 
 impl Received {
@@ -82,7 +46,6 @@ impl Received {
             sender_path: tell.sender_path.map(|path| span(path.as_bytes())),
             frame,
             inflated: OnceLock::new(),
-            handled: None,
         })
     }
 
@@ -182,50 +145,5 @@ impl fmt::Debug for Received {
             .field("from", self.from.address())
             .field("tell", &self.as_tell())
             .finish()
-    }
-}
-
-/// A channel of the tells that arrive; made by [`ClusterTransport::tell_channel`](crate::ClusterTransport::tell_channel).
-pub struct Tells {
-    channel: mpsc::UnboundedReceiver<Unread>,
-    node: Arc<NodeState>,
-}
-
-impl Tells {
-    pub(crate) fn new(channel: mpsc::UnboundedReceiver<Unread>, node: Arc<NodeState>) -> Self {
-        Self { channel, node }
-    }
-
-    #[cfg(test)]
-    pub(super) fn channel_is_empty(&self) -> bool {
-        self.channel.is_empty()
-    }
-
-    /// Waits for the next tell; returns `None` when the node has ended. Cancel-safe.
-    pub async fn recv(&mut self) -> Option<Received> {
-        loop {
-            let Unread { mut tell, pass, context, done } = tokio::select! {
-                biased;
-                // What is still in the channel then was reported lost to its sender.
-                _ = self.node.ended.wait() => {
-                    coop::consume_budget().await;
-                    return None;
-                }
-                unread = self.channel.recv() => unread?,
-            };
-            if pass.is_valid() {
-                tell.from.core.detector.upgrade().inspect(|detector| detector.note_reader());
-                context.inspect(|context| tell.from.context_mut().refresh(context));
-                tell.handled = Some(Handled(Some(done)));
-                return Some(tell);
-            }
-            let _ = done.send(Fate::PassExpired);
-        }
-    }
-}
-
-impl fmt::Debug for Tells {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Tells")
     }
 }

@@ -46,7 +46,7 @@ impl Routes {
         if prefix.is_some() && handler.topic.is_none() {
             self.has_had_prefix.store(true, Ordering::SeqCst);
         }
-        let cancellable = handler.cancellable;
+        let cancellable = handler.is_cancellable();
         let entry = Entry { cancellable, ..Entry::new(RequestKind::Tell, prefix, handler) };
         match prefix {
             Some(prefix) => self.routes.insert(key(prefix), entry)?,

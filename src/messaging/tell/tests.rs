@@ -3,12 +3,11 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::hand_over::{FEW, HandOver};
 use super::handler::Handler;
-use super::received::{Received, Tells};
+use super::received::Received;
 use super::routes::Routes;
 use super::threads::Threads;
 use crate::config::Config;
@@ -146,28 +145,6 @@ async fn all_kinds_of_handlers_behave_the_same() {
     }
 }
 
-#[tokio::test]
-async fn a_channel_gives_the_next_tell_when_the_last_one_is_dropped() {
-    let (node, peer, run) = received();
-    let (sender, receiver) = mpsc::unbounded_channel();
-    let mut tells = Tells::new(receiver, Arc::clone(&node));
-    let handling = take(Handler::from_channel(sender), hand_over(&peer, run).await);
-    let handling = tokio::spawn(handling);
-    for n in 0..5 {
-        let tell = timeout(LIMIT, tells.recv()).await.unwrap().unwrap();
-        assert_eq!(tell.payload(), [n]);
-        let stats = peer.core.inbound.stats()[0].1;
-        assert_eq!((stats.delivered_frames, stats.waiting_frames), (n.into(), 5 - u64::from(n)));
-        assert_eq!(positions(&peer), [(LANE, n.into())], "not handled yet");
-        assert!(tells.channel_is_empty(), "the next one waits");
-        drop(tell);
-    }
-    timeout(LIMIT, handling).await.unwrap().unwrap();
-    assert_eq!(positions(&peer), [(LANE, 5)]);
-    node.end();
-    assert!(timeout(LIMIT, tells.recv()).await.unwrap().is_none(), "the node has ended");
-}
-
 /// A handler that computes for long lets other tasks run between two tells. Gossip may need the same thread.
 #[tokio::test]
 async fn slow_tells_do_not_add_up() {
@@ -232,19 +209,6 @@ async fn an_error_that_panics_costs_one_tell() {
     take(Handler::from_async(fails), hand_over(&peer, run).await).await;
     let stats = peer.core.inbound.stats()[0].1;
     assert_eq!((stats.delivered_frames, stats.handler_failures), (5, 1));
-}
-
-#[tokio::test]
-async fn tells_that_nobody_reads_from_a_channel_count_as_failed() {
-    let (node, peer, run) = received();
-    let (sender, receiver) = mpsc::unbounded_channel();
-    let mut tells = Tells::new(receiver, Arc::clone(&node));
-    let handling = tokio::spawn(take(Handler::from_channel(sender), hand_over(&peer, run).await));
-    drop(timeout(LIMIT, tells.recv()).await.unwrap().expect("the first"));
-    drop(tells);
-    timeout(LIMIT, handling).await.unwrap().unwrap();
-    let handled = peer.core.inbound.handled().pop().unwrap();
-    assert_eq!((handled.next, handled.failed.frames), (5, 4));
 }
 
 /// If a handler's future ends early, what it leaves behind is reported, and not acknowledged with the next tells.

@@ -1,7 +1,6 @@
 //! [`Wait`]: an edge of the wait-for graph, from inbound lanes of this node to outbound lanes to a peer.
 
 use std::sync::Arc;
-use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use tokio::task;
@@ -27,8 +26,8 @@ impl Wait {
         Self { progress: (goal.progress(&peer), Instant::now()), peer, holder, goal }
     }
 
-    pub(super) fn is_active(&self, reader: Option<Caller>) -> bool {
-        self.holder.is_active(reader, &self.peer.node.public().actor_tasks)
+    pub(super) fn is_active(&self) -> bool {
+        self.holder.is_active(&self.peer.node.public().actor_tasks)
     }
 
     pub(super) fn is_certain(&self) -> bool {
@@ -111,53 +110,31 @@ pub(super) enum Holder {
     Handler(TellId),
     /// It got its handle from this tell's handler, which may await it.
     Spawned(TellId),
-    /// It reads the tell channel, so every lane may wait for it.
-    Reader(Caller),
     /// It is an actor, so the tells in mailboxes may wait for it.
     Actor(task::Id),
 }
 
 impl Holder {
     /// `None` if the caller has nothing to do with a handler.
-    pub(super) fn of_caller(
-        handle: &MadeIn,
-        reader: Option<Caller>,
-        actors: &ActorTasks,
-    ) -> Option<Self> {
+    pub(super) fn of_caller(handle: &MadeIn, actors: &ActorTasks) -> Option<Self> {
         TellId::current()
             .map(Self::Handler)
-            .or_else(|| reader.filter(|reader| *reader == Caller::current()).map(Self::Reader))
             .or_else(|| handle.0.clone().filter(TellId::is_unfinished).map(Self::Spawned))
             .or_else(|| task::try_id().filter(|id| actors.contains(*id)).map(Self::Actor))
     }
 
     /// Whether it may still hold up any lane or mailbox.
-    fn is_active(&self, reader: Option<Caller>, actors: &ActorTasks) -> bool {
+    fn is_active(&self, actors: &ActorTasks) -> bool {
         match self {
             Self::Handler(tell) | Self::Spawned(tell) => tell.is_unfinished(),
-            Self::Reader(caller) => reader == Some(*caller),
             Self::Actor(id) => actors.contains(*id),
         }
     }
 
-    pub(super) fn holds(&self, lane: &Arc<Activity>, reader: Option<Caller>) -> bool {
+    pub(super) fn holds(&self, lane: &Arc<Activity>) -> bool {
         match self {
             Self::Handler(tell) | Self::Spawned(tell) => tell.occupies(lane),
-            Self::Reader(caller) => reader == Some(*caller),
             Self::Actor(_) => false,
         }
-    }
-}
-
-/// A task, or a thread in `block_on`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Caller {
-    Task(task::Id),
-    Thread(ThreadId),
-}
-
-impl Caller {
-    pub(super) fn current() -> Self {
-        task::try_id().map_or_else(|| Self::Thread(thread::current().id()), Self::Task)
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use atomr_core::actor::Sender;
 use atomr_core::prelude::{Actor, ActorRef, Context, Props, async_trait};
 use atomr_core::supervision::{Directive, OneForOneStrategy};
-use cluster_quic::atomr::{ActorHandle, ReplyTo, remote_sender};
+use cluster_quic::atomr::{ActorHandle, ReplyTo};
 use cluster_quic::errors::FlushError;
 use cluster_quic::observability::LostReason;
 use cluster_quic::simulation::{Link, Simulation};
@@ -454,8 +454,7 @@ async fn actor_may_keep_its_senders_and_stash_its_messages() {
         (Mutex::new(Vec::new()), Mutex::<Option<Sender>>::default(), b.actors.clone());
     b.spawn("keeper", move |ctx, message: Blob| {
         first.lock().unwrap().get_or_insert_with(|| ctx.sender().clone());
-        let senders = [actors.sender::<u8>(ctx.sender()), remote_sender(ctx.sender())];
-        kept.lock().unwrap().push(senders.map(Option::unwrap));
+        kept.lock().unwrap().push(actors.sender::<u8>(ctx.sender()).unwrap());
         ctx.stash(message);
     });
     let latest = Mutex::new(Sender::None);
@@ -474,7 +473,7 @@ async fn message_without_a_sender_has_none_also_when_it_is_forwarded() {
         let (actors, next, count) =
             (node.actors.clone(), node.handle(1 - host, "relay"), without_sender.clone());
         node.spawn("relay", move |ctx, hops: u8| {
-            assert!(actors.sender::<u8>(ctx.sender()).or(remote_sender(ctx.sender())).is_none());
+            assert!(actors.sender::<u8>(ctx.sender()).is_none());
             count.add();
             if hops > 0 {
                 next.tell_from(hops - 1, ctx.sender().clone());
