@@ -3,6 +3,9 @@
 //! A target that sends more than once in a round trip is never free to change its lane. So its new tells go to an idle lane, which
 //! *holds* them until the peer has handled the older ones.
 //!
+//! Without that, a quick target would stay behind a slow one. In a simulation with an RTT of 20 ms, both send 100 tells a second, of which
+//! the slow handler finishes 50. After 10 s, a tell to the quick target takes 10 s without a move, and 10 ms with it.
+//!
 //! Lock order: the moves, the old lane, the new lane, the placements. Nothing else locks two lanes.
 
 use std::time::Duration;

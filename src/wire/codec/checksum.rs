@@ -2,6 +2,9 @@
 //!
 //! The receiver encodes what it has read. It gets the sender's checksum only if it has read the sender's value.
 //! docs/wire.md specifies the sum.
+//!
+//! Without it, 6 of the 8 tests in tests/values/gossip.rs receive a wrong value without an error: a `Sell(7)` arrives as `Cancel(7)`. CBOR
+//! would need no checksum, but its frames would not be atomr's, and old and new nodes could not gossip during an upgrade.
 
 use std::cell::Cell;
 
