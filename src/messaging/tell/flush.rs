@@ -79,7 +79,7 @@ impl Peer {
     /// | the wait | detected after |
     /// |---|---|
     /// | `flush` in a handler or sink | one trip around the cycle |
-    /// | `flush` in the task that reads [`Tells`](crate::raw::Tells), or through a handle made or cloned in a handler that is still running | 5 s without progress |
+    /// | `flush` through a handle made or cloned in a handler that is still running | 5 s without progress |
     /// | `tell_when_ready` in any of these | 5 s without progress; it queues the tell if the budgets allow, or returns [`SendError::Cycle`] |
     ///
     /// Once a cycle was detected, another cycle over the same backlog is reported at once. The detection in the second row is a

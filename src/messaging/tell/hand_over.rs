@@ -215,7 +215,7 @@ impl HandOver {
         is_of_topic
     }
 
-    /// Undoes [`next`](Self::next). The tells must have been compacted before that.
+    /// Makes the tell that a handler has now the next one again.
     fn put_back(&mut self) {
         self.at -= std::mem::take(&mut self.len);
     }

@@ -39,7 +39,7 @@ impl<E> Instance<E> {
     }
 
     /// Whether this is still certain to be the only instance. It is when a handler starts. Check it in long handlers, and in tasks
-    /// that the entity has spawned.
+    /// that the entity has spawned. It is false once the member has been cut off for a quarter of its lease, which is 5 s by default.
     pub fn has_lease(&self) -> bool {
         self.slot.is_run_by(self.fence) && self.region.host.has_lease()
     }
