@@ -21,8 +21,16 @@ use harness::Options;
 use harness::report::{Figure, Report, Table, grouped, progress};
 use serde::{Deserialize, Serialize};
 
-const CASES: [&str; 7] =
-    ["local", "topic", "actor", "actor-with-sender", "entity", "actor-ask", "entity-ask"];
+const CASES: [&str; 8] = [
+    "local",
+    "topic",
+    "actor",
+    "actor-with-sender",
+    "entity",
+    "entity-start",
+    "actor-ask",
+    "entity-ask",
+];
 
 const FEW_MESSAGES: u64 = 2000;
 const MANY_MESSAGES: u64 = 10_000;
@@ -66,7 +74,7 @@ fn main() -> Result<()> {
         }
         report.table(
             "one message of 64 bytes",
-            "An ask includes its reply, and has no other beside it.",
+            "An ask includes its reply, and has no other beside it. A start includes the tell that causes it.",
             table,
         );
         Ok(())
@@ -168,7 +176,8 @@ async fn send(case: &str, messages: u64) -> Result<()> {
     let local = system.actor_of(Props::create(|| Sink), "local")?;
     let kind = EntityKind::new("sink").role("receiver");
     receiving.entities(kind.clone(), async |_| Ok(Sink))?;
-    let entity = sending.entities(kind, async |_| Ok(Sink))?.get("key")?;
+    let entities = sending.entities(kind, async |_| Ok(Sink))?;
+    let entity = entities.get("key")?;
     entity.ask(Message::ask, TIMEOUT).await?;
     HANDLED.store(0, Relaxed);
 
@@ -179,6 +188,7 @@ async fn send(case: &str, messages: u64) -> Result<()> {
             "actor" => actor.tell(Message::tell()),
             "actor-with-sender" => actor.tell_from(Message::tell(), (&local).into()),
             "entity" => entity.tell(Message::tell()),
+            "entity-start" => entities.get(sent.to_string())?.tell(Message::tell()),
             "actor-ask" => actor.ask(Message::ask, TIMEOUT).await?,
             "entity-ask" => entity.ask(Message::ask, TIMEOUT).await?,
             _ => bail!("there is no case {case}"),
@@ -190,5 +200,6 @@ async fn send(case: &str, messages: u64) -> Result<()> {
         }
     }
     ensure!(HANDLED.load(Relaxed) == messages, "messages are missing");
-    Ok(())
+    // The end of the nodes would add that of each entity to its start.
+    std::process::exit(0)
 }
