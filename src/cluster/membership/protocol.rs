@@ -116,6 +116,8 @@ pub(super) struct Membership {
     voters: Voters,
     /// One for each member of the view, this one included.
     contacts: BTreeMap<ProcessId, Contact>,
+    /// The other members, by the time at which their next ping is overdue. So an acknowledgement need not visit all contacts.
+    due_pings: BTreeSet<(Time, ProcessId)>,
     /// The outsiders that ask to join, each with the time of its request and the number of the view that it had then.
     candidates: BTreeMap<Address, (Record, Time, u64)>,
     acceptor: Acceptor,
@@ -147,6 +149,7 @@ impl Membership {
             offer: Offer::default(),
             voters,
             contacts: BTreeMap::new(),
+            due_pings: BTreeSet::new(),
             candidates: BTreeMap::new(),
             acceptor: Acceptor::default(),
             round: None,

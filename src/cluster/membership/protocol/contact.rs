@@ -83,8 +83,13 @@ impl Contact {
         self.end.is_none() && self.answered.is_some_and(|at| now < at + own.suspicious_silence())
     }
 
+    /// When its next ping is overdue.
+    pub(super) fn ping_due(&self) -> Time {
+        self.heard + self.lease.noticeable_silence()
+    }
+
     pub(super) fn silence(&self, now: Time) -> Option<Silence> {
-        (now >= self.heard + self.lease.noticeable_silence()).then(|| Silence {
+        (now >= self.ping_due()).then(|| Silence {
             length: now.saturating_sub(self.vouched),
             is_suspicious: now >= self.heard + self.lease.suspicious_silence(),
         })

@@ -29,11 +29,13 @@ impl Membership {
             contact.awaits_view = false;
             self.contacts.insert(id, contact);
         }
+        let others = self.contacts.iter().filter(|(id, _)| **id != self.own.id);
+        self.due_pings = others.map(|(id, contact)| (contact.ping_due(), *id)).collect();
     }
 
     pub(super) fn silences(&self, now: Time) -> Silences {
-        let others = self.contacts.iter().filter(|(id, _)| **id != self.own.id);
-        others.filter_map(|(id, contact)| Some((*id, contact.silence(now)?))).collect()
+        let overdue = self.due_pings.iter().take_while(|(due, _)| *due <= now);
+        overdue.filter_map(|(_, id)| Some((*id, self.contacts.get(id)?.silence(now)?))).collect()
     }
 
     pub(super) fn ping_all(&mut self, now: Time) {
@@ -80,7 +82,7 @@ impl Membership {
             _ => Standing::Member(Report {
                 supports: self.shares_view(sender) && self.acceptor.supports(sender.id),
                 awaits_view: self.acceptor.promised.is_some(),
-                reach: self.reach(now),
+                reach: if is_of_other_cluster { self.reach(now) } else { 0 },
                 silences: self.silences(now),
                 other_term: self
                     .view
@@ -103,8 +105,12 @@ impl Membership {
             self.reconnected = now;
         }
         let Some(contact) = self.contacts.get_mut(&member) else { return };
+        self.due_pings.remove(&(contact.ping_due(), member));
         contact.heard = now;
         contact.vouched = now;
+        if member != self.own.id {
+            self.due_pings.insert((contact.ping_due(), member));
+        }
         match intent {
             Intent::Leave => self.note_leaving(member, None),
             Intent::Exit => self.note_leaving(member, Some(now)),

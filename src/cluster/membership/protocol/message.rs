@@ -120,7 +120,7 @@ pub(super) struct Report {
     pub(super) supports: bool,
     /// Whether the sender has taken part in a round that has yet to choose a view.
     pub(super) awaits_view: bool,
-    /// How many members it reaches, itself included. 0 before its first lease.
+    /// How many members it reaches, itself included. 0 before its first lease, and for a receiver in its own cluster.
     pub(super) reach: u32,
     pub(super) silences: Silences,
     /// That of the sender's view, for a receiver in another cluster.

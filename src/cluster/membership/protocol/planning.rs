@@ -1,5 +1,7 @@
 //! What the next view should be.
 
+use std::collections::BTreeSet;
+
 use super::contact::Phase;
 use super::quorum::{Premises, Reports, Verdict};
 use super::view::{Member, View};
@@ -20,6 +22,8 @@ impl Membership {
             left: Vec::new(),
             ..*view
         };
+        // Weighing visits all voters, so it is spared for the members that no report names.
+        let silent = BTreeSet::from_iter(reports.values().flat_map(|silences| silences.keys()));
         for member in &view.members {
             let id = member.record.id;
             let contact = &self.contacts[&id];
@@ -36,7 +40,10 @@ impl Membership {
                 reports.get(&voter).map(|it| it.get(&id).is_some_and(|it| it.is_suspicious))
             };
             let is_suspect = match member.is_suspect {
-                false => self.wins(premises, |voter| suspects(voter) == Some(true)),
+                false => {
+                    silent.contains(&id)
+                        && self.wins(premises, |voter| suspects(voter) == Some(true))
+                }
                 true => !self.wins(premises, |voter| voter == id || suspects(voter) == Some(false)),
             };
             let mut member =
