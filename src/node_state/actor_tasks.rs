@@ -1,13 +1,15 @@
 //! Which tasks are exposed actors or entities. A wait in one of them holds up its mailbox, and so can be part of a deadlock.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tokio::task;
 
 use crate::util::sync::Mutex;
 
+/// A tree, because a hash set with a million entities stands still while it grows.
 #[derive(Debug, Default)]
-pub(crate) struct ActorTasks(Mutex<foldhash::HashSet<task::Id>>);
+pub(crate) struct ActorTasks(Mutex<BTreeSet<task::Id>>);
 
 /// A task counts as an actor until this is dropped.
 pub(crate) struct ActorTask {
@@ -40,10 +42,6 @@ impl ActorTask {
 
 impl Drop for ActorTask {
     fn drop(&mut self) {
-        let mut tasks = self.tasks.0.lock();
-        tasks.remove(&self.id);
-        if tasks.len() < tasks.capacity() / 8 {
-            tasks.shrink_to_fit();
-        }
+        self.tasks.0.lock().remove(&self.id);
     }
 }

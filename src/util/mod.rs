@@ -4,7 +4,7 @@
 //! * `standby` runs vital tasks on a thread while their runtime is late.
 //! * `sync` has locks without poisoning, and `byte_semaphore` limits bytes in flight.
 //! * `lists` prunes lists of weak references.
-//! * `runs` is a set of sequence numbers.
+//! * `runs` is a set of sequence numbers, and `sharded_map` a hash map that grows without a pause.
 //! * `backoff` spreads retries.
 //! * `hash` is the same in every build, and so are the numbers of `random`.
 //! * `files` creates files for their owner only.
@@ -19,6 +19,7 @@ pub(crate) mod lists;
 pub(crate) mod logging;
 pub(crate) mod random;
 pub(crate) mod runs;
+pub(crate) mod sharded_map;
 pub(crate) mod standby;
 pub(crate) mod sync;
 pub(crate) mod tasks;

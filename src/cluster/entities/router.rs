@@ -13,6 +13,7 @@ use super::naming;
 use super::route::Route;
 use crate::cluster::entities::placement::{Key, KindId, Placement, ProcessId};
 use crate::error::CallError;
+use crate::util::sharded_map::ShardedMap;
 use crate::util::sync::{Mutex, RwLock};
 use crate::wire::frame::RemoteTellRef;
 use crate::wire::mailbox::Return;
@@ -20,7 +21,7 @@ use crate::wire::mailbox::Return;
 #[derive(Default)]
 pub(super) struct Router {
     /// Those that have a reference or messages, and some that had.
-    routes: Mutex<foldhash::HashMap<Arc<str>, Arc<Route>>>,
+    routes: Mutex<ShardedMap<Arc<str>, Arc<Route>>>,
     pub(super) map: RwLock<Map>,
     /// Notified after the map has changed, and when the host closes.
     pub(super) changed: Notify,
@@ -65,14 +66,9 @@ impl Router {
         if let Some(route) = routes.get(path) {
             return Arc::clone(route);
         }
-        if routes.len() == routes.capacity() {
-            routes.retain(|_, route| Arc::strong_count(route) > 1 || !route.is_idle());
-            let len = routes.len();
-            routes.shrink_to(2 * len);
-            routes.reserve(len);
-        }
         let route = Arc::new(Route::new(path));
-        routes.insert(Arc::clone(&route.path), Arc::clone(&route));
+        routes.prune_for(&route.path, |route| Arc::strong_count(route) > 1 || !route.is_idle());
+        routes.get_or_insert_with(Arc::clone(&route.path), || Arc::clone(&route));
         route
     }
 

@@ -22,6 +22,7 @@ use super::{Batch, Loss, Receipt, Refused};
 use crate::node_state::memory::{Holder, QueueMemory};
 use crate::telemetry::event::LostReason;
 use crate::telemetry::stats::Lost;
+use crate::util::sharded_map::ShardedMap;
 use crate::util::sync::{Mutex, MutexGuard};
 use crate::wire::frame::{self, PREFIX, RemoteTellRef, TellDecoder, next_frame};
 use crate::wire::lane::TargetHash;
@@ -47,7 +48,7 @@ pub(crate) struct Outboxes {
 pub(crate) struct State {
     budget: usize,
     /// Only those that are in use.
-    by_target: foldhash::HashMap<TargetHash, Outbox>,
+    by_target: ShardedMap<TargetHash, Outbox>,
     /// The sum of their `in_flight`.
     in_flight: usize,
     /// The oldest batch of each outbox, by its serial number.
@@ -116,7 +117,7 @@ impl Outboxes {
         state.held.frames += 1;
         state.held.bytes += frame_len as u64;
         state.charge.grow(state.held.bytes as usize, None, &self.memory);
-        let held = &mut state.by_target.entry(target).or_default().held;
+        let held = &mut state.by_target.get_or_insert_with(target, Outbox::default).held;
         if let Some(last) = held.back_mut()
             && last.trace.is_none()
             && trace.is_none()
@@ -182,7 +183,8 @@ impl Outboxes {
         let mut state = self.lock();
         let mut lost = Vec::new();
         while let Some(&(_, target)) = state.oldest.first()
-            && before.is_none_or(|before| state.by_target[&target].held[0].since <= before)
+            && let Some(outbox) = state.by_target.get(&target)
+            && before.is_none_or(|before| outbox.held[0].since <= before)
         {
             lost.extend(state.remove(target, 0));
             state.tidy(target);
@@ -249,7 +251,7 @@ impl State {
     /// Counts `ticket` as in flight, if its message may go to a lane at once.
     pub(crate) fn try_issue(&mut self, ticket: Ticket) -> bool {
         let window = self.window();
-        let outbox = self.by_target.entry(ticket.target).or_default();
+        let outbox = self.outbox(ticket.target);
         let is_open = outbox.held.is_empty() && outbox.in_flight < window;
         if is_open {
             outbox.in_flight += ticket.bytes;
@@ -260,7 +262,7 @@ impl State {
 
     /// Notified when the outbox of `ticket` changes. It must have been refused just now.
     pub(crate) fn changed(&mut self, ticket: Ticket) -> Arc<Notify> {
-        Arc::clone(self.by_target.entry(ticket.target).or_default().changed.get_or_insert_default())
+        Arc::clone(self.outbox(ticket.target).changed.get_or_insert_default())
     }
 
     /// `None` if all messages to `target` are settled. Otherwise notified when that may have changed, unless some are held.
@@ -296,6 +298,10 @@ impl State {
         self.tidy(target);
     }
 
+    fn outbox(&mut self, target: TargetHash) -> &mut Outbox {
+        self.by_target.get_or_insert_with(target, Outbox::default)
+    }
+
     fn window(&self) -> usize {
         MIN_WINDOW_BYTES.max(self.budget.saturating_sub(self.in_flight) / WINDOW_DIVISOR)
     }
@@ -306,7 +312,7 @@ impl State {
     }
 
     fn issue(&mut self, ticket: Ticket) {
-        self.by_target.entry(ticket.target).or_default().in_flight += ticket.bytes;
+        self.outbox(ticket.target).in_flight += ticket.bytes;
         self.in_flight += ticket.bytes;
     }
 
@@ -333,9 +339,6 @@ impl State {
         outbox.changed.take().into_iter().for_each(|changed| changed.notify_waiters());
         if outbox.in_flight == 0 {
             self.by_target.remove(&target);
-            if self.by_target.len() < self.by_target.capacity() / 8 {
-                self.by_target.shrink_to(2 * self.by_target.len());
-            }
         }
     }
 }

@@ -11,13 +11,14 @@ use crate::cluster::entities::placement::{Key, KindId, Placement, ProcessId};
 use crate::cluster::entities::slot::{Order, Slot};
 use crate::cluster::entities::{Region, life};
 use crate::telemetry::event::Interruption;
+use crate::util::sharded_map::ShardedMap;
 
 #[derive(Default)]
 pub(super) struct HostState {
     pub(super) kinds: BTreeMap<KindId, Arc<Kind>>,
     /// By the name of the kind. They outlast the `kinds`.
     pub(super) counters: BTreeMap<Arc<str>, Arc<Counters>>,
-    pub(super) slots: foldhash::HashMap<Arc<str>, Arc<Slot>>,
+    pub(super) slots: ShardedMap<Arc<str>, Arc<Slot>>,
     pub(super) placement: Arc<Placement>,
     pub(super) claims: Claims,
     /// The entities that still run here, by the member that owns them now. Each has its digest and its path.
@@ -53,15 +54,12 @@ impl HostState {
             slot.close();
         }
         life::spawn(region, Arc::clone(kind), Arc::clone(&slot), memory);
-        self.slots.insert(Arc::clone(&slot.path), Arc::clone(&slot));
+        self.slots.get_or_insert_with(Arc::clone(&slot.path), || Arc::clone(&slot));
         Some(slot)
     }
 
     pub(super) fn remove(&mut self, slot: &Slot) {
         self.slots.remove(&slot.path);
-        if self.slots.len() < self.slots.capacity() / 8 {
-            self.slots.shrink_to(2 * self.slots.len());
-        }
     }
 
     /// Stops the entities that this member no longer owns, or aborts all for this cause. Their messages return to their senders.
