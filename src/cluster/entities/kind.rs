@@ -10,14 +10,16 @@ use std::time::Duration;
 pub(super) use self::lister::Lister;
 use super::Region;
 use super::counters::Counters;
+use super::delivery::Delivery;
 use super::entity::{Entity, EntityKind, Instance, StartFailure};
+use super::life::task_bytes;
 use super::retries::Retries;
 use super::serving::{End, serve};
 use super::slot::Slot;
 use crate::util::tasks::BoxFuture;
 
-/// What an entity takes beside its instance and its path: its task, its slot, an empty mailbox and its entries in tables.
-const OVERHEAD_BYTES: usize = 2560;
+/// What an entity takes beside the sizes of its types: tokio's part of its task, its entries in three tables, and the allocator's headers.
+const OVERHEAD_BYTES: usize = 448;
 
 pub(super) struct Kind {
     pub(super) name: Arc<str>,
@@ -55,7 +57,10 @@ impl Kind {
         let hook_timeout = settings.hook_timeout;
         let idle_timeout = if singleton.is_some() { Duration::MAX } else { settings.idle_timeout };
         let serve = move |entity: E, instance| serve(entity, instance, idle_timeout, hook_timeout);
-        let bytes = OVERHEAD_BYTES + size_of::<F>().max(size_of_result(&serve));
+        let instance_bytes = size_of::<F>().max(size_of_result(&serve));
+        // An idle mailbox keeps the room for one message.
+        let slot_bytes = size_of::<Slot>() + size_of::<Delivery>();
+        let bytes = instance_bytes + slot_bytes + task_bytes() + OVERHEAD_BYTES;
         let start = Arc::new(start);
         let start = move |region, slot, fence| -> BoxFuture<'static, _> {
             let start = Arc::clone(&start);

@@ -79,10 +79,27 @@ struct Life<'a> {
 
 /// The entity's `memory` is charged until its task ends.
 pub(super) fn spawn(region: &Region, kind: Arc<Kind>, slot: Arc<Slot>, memory: Charge) {
+    region.node.application.spawn(task(region.arc(), kind, slot, memory));
+}
+
+/// The size of an entity's task, without its instance and without what tokio adds.
+pub(super) fn task_bytes() -> usize {
+    fn size_of_result<A, B, C, D, R>(_: fn(A, B, C, D) -> R) -> usize {
+        size_of::<R>()
+    }
+    size_of_result(task)
+}
+
+fn task(
+    region: Arc<Region>,
+    kind: Arc<Kind>,
+    slot: Arc<Slot>,
+    memory: Charge,
+) -> impl Future<Output = ()> {
     let path = Arc::clone(&slot.path);
     let (name, key) = naming::split(&path).unwrap_or_default();
     let span = unfiltered_span!(parent: None, "entity", kind = name, key);
-    let shared = region.arc();
+    let shared = Arc::clone(&region);
     let task = async move {
         let _memory = memory;
         let _is_actor = shared.node.actor_tasks.add_caller();
@@ -104,7 +121,7 @@ pub(super) fn spawn(region: &Region, kind: Arc<Kind>, slot: Arc<Slot>, memory: C
             }
         }
     };
-    region.node.application.spawn(Caller::scope(region.arc(), path, task).instrument(span));
+    Caller::scope(region, path, task).instrument(span)
 }
 
 impl Life<'_> {
