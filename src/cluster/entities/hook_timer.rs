@@ -42,7 +42,8 @@ impl HookTimer {
         let mut deadline = began.checked_add(timeout);
         loop {
             if let Some(output) = until(deadline, hook.as_mut()).await {
-                self.own.note(began.elapsed());
+                let at = Instant::now();
+                self.own.note(Finished { at, took: at - began });
                 return Some(output);
             }
             let wait = self.own.seen_from(began).max(self.of_others.seen_from(began));
@@ -59,16 +60,15 @@ impl HookTimer {
     }
 
     pub(super) fn on_slowest_of_other(&self, secs: u64) {
-        self.of_others.note(Duration::from_secs(secs));
+        self.of_others.note(Finished { at: Instant::now(), took: Duration::from_secs(secs) });
     }
 }
 
 impl Slowest {
-    fn note(&self, took: Duration) {
-        let at = Instant::now();
+    fn note(&self, hook: Finished) {
         let mut slowest = self.0.lock();
-        if slowest.is_none_or(|it| took >= it.took || at - it.at > RECENT) {
-            *slowest = Some(Finished { at, took });
+        if slowest.is_none_or(|it| hook.took >= it.took || hook.at - it.at > RECENT) {
+            *slowest = Some(hook);
         }
     }
 

@@ -152,7 +152,7 @@ impl Host {
         }
         drop(state);
 
-        let valid = naming::split(path).filter(|(name, key)| naming::path(name, key).is_ok());
+        let valid = naming::split(path).filter(|(name, key)| naming::check(name, key).is_ok());
         let (name, _) = valid.ok_or_else(|| undecodable("no entity can have this path".into()))?;
         let key = Key::new(name, path);
         let mut state = self.state.write();

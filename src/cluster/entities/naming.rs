@@ -47,6 +47,11 @@ pub enum EntityError {
 }
 
 pub(super) fn path(name: &str, key: &str) -> Result<String, EntityError> {
+    check(name, key)?;
+    Ok([PATH_PREFIX, name, "/", key].concat())
+}
+
+pub(super) fn check(name: &str, key: &str) -> Result<(), EntityError> {
     if name.len() > MAX_NAME_BYTES {
         return Err(EntityError::NameTooLong { len: name.len(), max: MAX_NAME_BYTES });
     }
@@ -56,7 +61,7 @@ pub(super) fn path(name: &str, key: &str) -> Result<String, EntityError> {
     if key.len() > MAX_KEY_BYTES {
         return Err(EntityError::KeyTooLong { len: key.len(), max: MAX_KEY_BYTES });
     }
-    Ok([PATH_PREFIX, name, "/", key].concat())
+    Ok(())
 }
 
 /// The name and the key in an entity's path.

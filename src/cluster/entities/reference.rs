@@ -46,7 +46,7 @@ pub struct Entities<M> {
 
 impl<M> Entities<M> {
     pub(crate) fn new(region: &Arc<Region>, name: &str) -> Result<Self, EntityError> {
-        naming::path(name, "")?;
+        naming::check(name, "")?;
         Ok(Self { region: Arc::clone(region), name: name.into(), messages: PhantomData })
     }
 
@@ -349,7 +349,7 @@ impl<'de, M> Deserialize<'de> for EntityRef<M> {
         let path = String::deserialize(deserializer)?;
         let (name, key) =
             naming::split(&path).ok_or_else(|| D::Error::custom("this is no path of an entity"))?;
-        let path = naming::path(name, key).map_err(D::Error::custom)?;
+        naming::check(name, key).map_err(D::Error::custom)?;
         Ok(Self::at(&Region::of(&receiver()?), &path))
     }
 }

@@ -68,36 +68,41 @@ pub(super) async fn serve<E: Entity>(
     // When the last message has ended, if no further one has come. Triggers do not count.
     let mut idle_since = None;
     let mut has_fired = false;
+    let mut has_backlog = false;
     // Postponing a timer takes no lock, unlike starting one.
     let mut timer = pin!(sleep(idle_timeout));
     loop {
         coop::consume_budget().await;
+        // Triggers and messages take turns.
+        let may_fire = !has_fired && has_passed(slot.triggers.next());
+        // The lease takes three readings of clocks, which an instance that is about to rest does without.
+        let has_work = may_fire || has_backlog || slot.has_next();
         // Nothing waits between this check and the handler.
-        if !host.has_lease() {
+        if has_work && !host.has_lease() {
             host.until(|| host.has_lease()).await;
             last_end = None;
         }
-        // Triggers and messages take turns.
-        let may_fire =
-            !has_fired && has_passed(slot.triggers.next()) && slot.order() == Some(Order::Serve);
+        let may_fire = may_fire && slot.order() == Some(Order::Serve);
         let fired = may_fire.then(|| slot.triggers.fire()).flatten();
         has_fired = fired.is_some();
         let began = last_end.take().unwrap_or_else(Instant::now);
         let work = match fired {
             Some(source) => Work::Trigger(source),
-            None => match slot.next() {
+            None => match has_work.then(|| slot.next()).flatten() {
                 Some(Next::Stop) => break,
-                Some(Next::Message(delivery)) => {
+                Some(Next::Message { delivery, is_last }) => {
                     idle_since = None;
+                    has_backlog = !is_last;
                     let Some(work) = accept(&instance, delivery, began, &durations) else {
                         continue;
                     };
                     work
                 }
                 None => {
+                    has_backlog = false;
                     durations = Durations::default();
                     let since = *idle_since.get_or_insert(began);
-                    rest(&instance, since, idle_timeout, timer.as_mut()).await;
+                    rest(&instance, since, began, idle_timeout, timer.as_mut()).await;
                     continue;
                 }
             },
@@ -157,12 +162,13 @@ pub(super) async fn serve<E: Entity>(
 async fn rest<E>(
     instance: &Instance<E>,
     since: Instant,
+    now: Instant,
     idle_timeout: Duration,
     mut timer: Pin<&mut Sleep>,
 ) {
     let Instance { region, slot, fence, .. } = instance;
     let idle_end = since.checked_add(idle_timeout).filter(|_| !slot.is_kept_alive());
-    if has_passed(idle_end) {
+    if idle_end.is_some_and(|end| end <= now) {
         slot.give_order(Order::Finish);
         return;
     }

@@ -3,8 +3,10 @@
 pub(super) mod triggers;
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Poll, Waker};
 
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
@@ -16,7 +18,10 @@ use super::delivery::Delivery;
 use super::naming;
 use crate::cluster::entities::placement::Key;
 use crate::messaging::mailbox::Backlog;
-use crate::util::sync::Mutex;
+use crate::util::sync::{Mutex, MutexGuard};
+
+/// An empty mailbox keeps the memory for at most so many messages.
+const IDLE_CAPACITY: usize = 4;
 
 pub(super) struct Slot {
     pub(super) path: Arc<str>,
@@ -29,9 +34,7 @@ pub(super) struct Slot {
     /// Whether the latest instance has exempted itself from idleness. Changed only under the lock of the `state`.
     is_kept_alive: AtomicBool,
     state: Mutex<SlotState>,
-    /// Has a permit for the entity's task after an order has come, or a message that it may be waiting for.
-    wake: Notify,
-    /// Notified after an order has come, an instance has ended, or the slot has closed.
+    /// Notified after an order has come, or an instance has ended. Only the application's tasks wait for this.
     ordered: Notify,
     /// Notified when messages have left the mailbox.
     taken: Notify,
@@ -41,6 +44,12 @@ pub(super) struct Slot {
 struct SlotState {
     mailbox: VecDeque<Delivery>,
     bytes: usize,
+    /// That of the entity's task, while it waits for a change of this state.
+    task: Option<Waker>,
+    /// Whether the task has found the mailbox empty. A message for a task that is in a handler need not wake it.
+    awaits_message: bool,
+    /// Whether the instance has a new trigger, or has changed its exemption from idleness, since it has last rested.
+    has_new_deadline: bool,
     /// Whether somebody waits for the next message to leave the mailbox.
     is_awaited: bool,
     /// The fencing number of the instance that is running, and what that is to do.
@@ -78,8 +87,13 @@ pub(super) enum Order {
     Abort,
 }
 
+#[expect(clippy::large_enum_variant, reason = "a box would cost each message an allocation")]
 pub(super) enum Next {
-    Message(Delivery),
+    Message {
+        delivery: Delivery,
+        /// Whether it has left the mailbox empty.
+        is_last: bool,
+    },
     Stop,
 }
 
@@ -93,7 +107,6 @@ impl Slot {
             triggers: Triggers::default(),
             is_kept_alive: AtomicBool::new(false),
             state: Mutex::default(),
-            wake: Notify::new(),
             ordered: Notify::new(),
             taken: Notify::new(),
         }
@@ -108,16 +121,14 @@ impl Slot {
         self.counters.waiting.add(1);
         state.bytes += delivery.bytes;
         state.is_awaited_by_start |= delivery.is_from_start();
-        // The task empties its mailbox before it waits for a message.
-        let may_be_waiting = state.mailbox.is_empty() || delivery.is_from_start();
+        let is_awaited = std::mem::take(&mut state.awaits_message) || delivery.is_from_start();
         if state.mailbox.capacity() == 0 {
             // Most entities have one message at a time, and keep this memory while they are idle.
             state.mailbox.reserve_exact(1);
         }
         state.mailbox.push_back(delivery);
-        drop(state);
-        if may_be_waiting {
-            self.wake.notify_one();
+        if is_awaited {
+            wake_task(state);
         }
     }
 
@@ -126,8 +137,14 @@ impl Slot {
         self.counters.waiting.subtract(state.mailbox.len() as u64);
         state.bytes = 0;
         self.taken.notify_waiters();
-        self.wake.notify_one();
-        std::mem::take(&mut state.mailbox)
+        let all = std::mem::take(&mut state.mailbox);
+        wake_task(state);
+        all
+    }
+
+    /// Whether [`next`](Self::next) has something.
+    pub(super) fn has_next(&self) -> bool {
+        self.state.lock().has_next()
     }
 
     /// What the running instance does next. `None` if it has to wait.
@@ -138,25 +155,29 @@ impl Slot {
             return Some(Next::Stop);
         }
         let Some(delivery) = state.mailbox.pop_front() else {
-            if state.mailbox.capacity() > 4 {
-                state.mailbox = VecDeque::new();
-            }
             return (order == Order::Finish).then_some(Next::Stop);
         };
         self.counters.waiting.subtract(1);
         state.bytes -= delivery.bytes;
         state.idle_since = None;
+        let is_last = state.mailbox.is_empty();
         let is_awaited = std::mem::take(&mut state.is_awaited);
         drop(state);
         if is_awaited {
             self.taken.notify_waiters();
         }
-        Some(Next::Message(delivery))
+        Some(Next::Message { delivery, is_last })
     }
 
-    /// Waits until [`next`](Self::next) may have changed. Cancel-safe.
-    pub(super) async fn woken(&self) {
-        self.wake.notified().await;
+    /// Waits until [`next`](Self::next) has something, or the instance has to set its timer anew. Cancel-safe.
+    pub(super) fn woken(&self) -> impl Future<Output = ()> {
+        self.until(|state| {
+            state.awaits_message = state.mailbox.is_empty();
+            if state.awaits_message && state.mailbox.capacity() > IDLE_CAPACITY {
+                state.mailbox = VecDeque::new();
+            }
+            std::mem::take(&mut state.has_new_deadline) || state.has_next()
+        })
     }
 
     /// Whether a message waits that has arrived before the one with this number.
@@ -165,38 +186,46 @@ impl Slot {
     }
 
     /// Waits until the running instance has the order to abort. Cancel-safe.
-    pub(super) async fn aborted(&self) {
-        self.until(&self.ordered, |state| matches!(state.instance, Some((_, Order::Abort)))).await;
-    }
-
-    /// Waits until the instance with this `fence` is to stop, or has ended. Cancel-safe.
-    pub(super) async fn stop_requested(&self, fence: u64) {
-        self.until(&self.ordered, |state| state.instance != Some((fence, Order::Serve))).await;
+    pub(super) fn aborted(&self) -> impl Future<Output = ()> {
+        self.until(|state| matches!(state.instance, Some((_, Order::Abort))))
     }
 
     /// Waits until this member is leaving. Cancel-safe.
-    pub(super) async fn closed(&self) {
-        self.until(&self.ordered, |state| state.is_closed).await;
+    pub(super) fn closed(&self) -> impl Future<Output = ()> {
+        self.until(|state| state.is_closed)
     }
 
     /// Waits until this member is leaving, and no message is left. Cancel-safe.
-    pub(super) async fn drained(&self) {
-        self.until(&self.wake, |state| state.is_closed && state.mailbox.is_empty()).await;
+    pub(super) fn drained(&self) -> impl Future<Output = ()> {
+        self.until(|state| state.is_closed && state.mailbox.is_empty())
     }
 
     /// Waits until the next attempt to start must not wait for its turn. Cancel-safe.
-    pub(super) async fn needs_no_turn(&self) {
+    pub(super) fn needs_no_turn(&self) -> impl Future<Output = ()> {
         // A `start` that waits for this entity passes its own turn on.
-        self.until(&self.wake, |state| state.is_closed || state.is_awaited_by_start).await;
+        self.until(|state| state.is_closed || state.is_awaited_by_start)
     }
 
-    async fn until(&self, changed: &Notify, condition: impl Fn(&SlotState) -> bool) {
+    /// Only the entity's task may await this, because all such waits share one waker.
+    fn until(&self, condition: impl Fn(&mut SlotState) -> bool) -> impl Future<Output = ()> {
+        poll_fn(move |cx| {
+            let mut state = self.state.lock();
+            if condition(&mut state) {
+                return Poll::Ready(());
+            }
+            state.task.get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
+            Poll::Pending
+        })
+    }
+
+    /// Waits in any task until the instance with this `fence` is to stop, or has ended. Cancel-safe.
+    pub(super) async fn stop_requested(&self, fence: u64) {
         loop {
-            let changed = changed.notified();
-            if condition(&self.state.lock()) {
+            let ordered = self.ordered.notified();
+            if self.state.lock().instance != Some((fence, Order::Serve)) {
                 return;
             }
-            changed.await;
+            ordered.await;
         }
     }
 
@@ -232,10 +261,11 @@ impl Slot {
     }
 
     pub(super) fn keep_alive(&self, fence: u64, is_kept: bool) {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
         if state.instance.is_some_and(|(running, _)| running == fence) {
             self.is_kept_alive.store(is_kept, Ordering::Relaxed);
-            self.wake();
+            state.has_new_deadline = true;
+            wake_task(state);
         }
     }
 
@@ -243,9 +273,11 @@ impl Slot {
         self.is_kept_alive.load(Ordering::Relaxed)
     }
 
-    /// Lets the entity's task look again.
-    pub(super) fn wake(&self) {
-        self.wake.notify_one();
+    /// Lets the instance set its timer anew.
+    fn on_new_trigger(&self) {
+        let mut state = self.state.lock();
+        state.has_new_deadline = true;
+        wake_task(state);
     }
 
     /// Whether an abort would cost an instance its `post_stop`.
@@ -258,7 +290,7 @@ impl Slot {
     pub(super) fn close(&self) {
         self.state.lock().is_closed = true;
         self.give_order(Order::Finish);
-        self.wake.notify_one();
+        wake_task(self.state.lock());
     }
 
     /// If it was unlisted, the caller has to list it under `now`.
@@ -294,6 +326,11 @@ impl Slot {
         state.instance.take().map(|(_, order)| order)
     }
 
+    /// The entity's task ends. Its waker would keep its memory for as long as the application keeps an `Instance`.
+    pub(super) fn forget_task(&self) {
+        self.state.lock().task = None;
+    }
+
     /// `None` if no instance is running.
     pub(super) fn order(&self) -> Option<Order> {
         self.state.lock().instance.map(|(_, order)| order)
@@ -326,11 +363,22 @@ impl Slot {
             return false;
         };
         *given = order.max(*given);
-        drop(state);
-        self.wake.notify_one();
+        wake_task(state);
         self.ordered.notify_waiters();
         true
     }
+}
+
+impl SlotState {
+    fn has_next(&self) -> bool {
+        self.instance.is_some_and(|(_, order)| order > Order::Serve || !self.mailbox.is_empty())
+    }
+}
+
+fn wake_task(mut state: MutexGuard<'_, SlotState>) {
+    let task = state.task.take();
+    drop(state);
+    task.into_iter().for_each(Waker::wake);
 }
 
 impl Backlog for Slot {

@@ -59,6 +59,7 @@ impl HostState {
     }
 
     pub(super) fn remove(&mut self, slot: &Slot) {
+        slot.forget_task();
         self.slots.remove(&slot.path);
     }
 

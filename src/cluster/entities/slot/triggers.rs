@@ -98,7 +98,7 @@ impl Trigger {
         let trigger = Self::new(slot);
         let entry = Entry { due: Instant::now().checked_add(delay), source, _watch: None };
         slot.triggers.add(fence, trigger.number, entry)?;
-        slot.wake();
+        slot.on_new_trigger();
         Ok(trigger)
     }
 
@@ -144,7 +144,7 @@ impl Watcher for Trigger {
         if let Some(entry) = state.remove(self.number) {
             state.insert(self.number, Entry { due: Some(Instant::now()), ..entry });
         }
-        slot.wake();
+        slot.on_new_trigger();
     }
 }
 
