@@ -82,7 +82,7 @@ impl Membership {
             _ => Standing::Member(Report {
                 supports: self.shares_view(sender) && self.acceptor.supports(sender.id),
                 awaits_view: self.acceptor.promised.is_some(),
-                reach: if is_of_other_cluster { self.reach(now) } else { 0 },
+                reach: if self.shares_cluster(sender.position) { 0 } else { self.reach(now) },
                 silences: self.silences(now),
                 other_term: self
                     .view
