@@ -169,7 +169,13 @@ async fn rest<E>(
     let Instance { region, slot, fence, .. } = instance;
     let idle_end = since.checked_add(idle_timeout).filter(|_| !slot.is_kept_alive());
     if idle_end.is_some_and(|end| end <= now) {
-        slot.give_order(Order::Finish);
+        let host = &region.host;
+        if host.has_lease() {
+            slot.give_order(Order::Finish);
+        } else {
+            // It could not stop now, and the messages that come meanwhile must not find it stopping.
+            Box::pin(host.until(|| host.has_lease())).await;
+        }
         return;
     }
     if idle_end.is_some() {

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::accounts::Job;
+use super::puppets::{Hooks, Op, only_on, ping};
 use super::world::{CLUSTER, World, address, host_name};
 use super::{accounts, repeat, secs};
 
@@ -300,6 +301,21 @@ fn outage_of_all_links_costs_nobody_its_entities() {
             accounts::ledger(|it| it.lives.iter().filter(|it| it.instance.is_some()).count());
         assert_eq!(lives, 40, "after {outage:?}");
     });
+}
+
+#[tokio::test(start_paused = true)]
+async fn message_in_an_outage_keeps_an_entity_whose_idle_time_has_ended_meanwhile() {
+    let mut world = World::formed(1, 3, CLUSTER).await;
+    let entities = Hooks::new().declare(&world, &[0], only_on(0).idle_timeout(secs(8)));
+    let entity = entities.get("key").unwrap();
+    ping(&entity, secs(10)).await.unwrap();
+    set_outage(&world, 3, true);
+    world.run(secs(10)).await;
+    entity.tell(Op::Sleep(Duration::ZERO));
+    world.run(secs(1)).await;
+    set_outage(&world, 3, false);
+    world.run(secs(6)).await;
+    assert_eq!(entity.ask(Op::Count, secs(1)).await.unwrap(), 2);
 }
 
 #[test]
