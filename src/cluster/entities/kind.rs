@@ -12,7 +12,6 @@ use super::Region;
 use super::counters::Counters;
 use super::delivery::Delivery;
 use super::entity::{Entity, EntityKind, Instance, StartFailure};
-use super::life::task_bytes;
 use super::retries::Retries;
 use super::serving::{End, serve};
 use super::slot::Slot;
@@ -31,7 +30,7 @@ pub(super) struct Kind {
     pub(super) singleton: Option<Arc<str>>,
     pub(super) hook_timeout: Duration,
     pub(super) retries: Retries,
-    /// The memory of one entity, without its path and what its state has on the heap.
+    /// The memory of one entity, without its task, its path and what its state has on the heap.
     pub(super) bytes: usize,
     pub(super) start: Box<Start>,
 }
@@ -60,7 +59,7 @@ impl Kind {
         let instance_bytes = size_of::<F>().max(size_of_result(&serve));
         // An idle mailbox keeps the room for one message.
         let slot_bytes = size_of::<Slot>() + size_of::<Delivery>();
-        let bytes = instance_bytes + slot_bytes + task_bytes() + OVERHEAD_BYTES;
+        let bytes = instance_bytes + slot_bytes + OVERHEAD_BYTES;
         let start = Arc::new(start);
         let start = move |region, slot, fence| -> BoxFuture<'static, _> {
             let start = Arc::clone(&start);

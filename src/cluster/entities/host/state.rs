@@ -44,7 +44,7 @@ impl HostState {
             return Some(Arc::clone(slot));
         }
         let residents = &region.host.residents;
-        let bytes = kind.bytes + path.len();
+        let bytes = kind.bytes + life::task_bytes() + path.len();
         let memory = match kind.singleton {
             Some(_) => residents.charge(bytes),
             None => residents.make_room(bytes)?,
