@@ -7,7 +7,7 @@ use tokio::task;
 
 use crate::util::sync::Mutex;
 
-/// A tree, because a hash set with a million entities stands still while it grows.
+/// A tree, because a hash set would hold the lock while it rehashes a million entities.
 #[derive(Debug, Default)]
 pub(crate) struct ActorTasks(Mutex<BTreeSet<task::Id>>);
 

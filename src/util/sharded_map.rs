@@ -1,6 +1,6 @@
 //! [`ShardedMap`]: a hash map for tables with an entry for each entity.
 //!
-//! A hash map that grows moves all its entries at once. With a million entries that takes 300 ms, and all who need the table's lock
+//! A hash map that grows rehashes all its entries at once. With a million entries that takes 300 ms, and all who need the table's lock
 //! wait, such as the task that sends a peer's gossip. Here only one shard grows or shrinks at a time.
 
 use std::borrow::Borrow;

@@ -169,7 +169,7 @@ impl Slot {
         Some(Next::Message { delivery, is_last })
     }
 
-    /// Waits until [`next`](Self::next) has something, or the instance has to set its timer anew. Cancel-safe.
+    /// Waits until [`next`](Self::next) has something, or the instance has to reset its timer. Cancel-safe.
     pub(super) fn woken(&self) -> impl Future<Output = ()> {
         self.until(|state| {
             state.awaits_message = state.mailbox.is_empty();
@@ -273,7 +273,7 @@ impl Slot {
         self.is_kept_alive.load(Ordering::Relaxed)
     }
 
-    /// Lets the instance set its timer anew.
+    /// Lets the instance reset its timer.
     fn on_new_trigger(&self) {
         let mut state = self.state.lock();
         state.has_new_deadline = true;
